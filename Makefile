@@ -43,7 +43,7 @@ TIMEOUT ?= 30m
 PORT    :=
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build lab unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable differential serializable-bench check-bench overload-bench narayana-bench batch-bench release-bench release-data failovers sim sim-disasters model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos loads loads-batches bank-batches chaos disasters drill bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
+.PHONY: help monitoring build lab unit verify test test-short test-long test-race test-race-slow whole databases downloads databases-matrix nats-versions dba patroni serializable differential serializable-bench check-bench overload-bench narayana-bench batch-bench release-bench release-data failovers sim sim-disasters model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos loads bank-batches chaos disasters drill bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages chart manifest kubernetes clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -182,11 +182,9 @@ bank: lab ## move money between real databases for a minute, with a hot account,
 bank-chaos: lab ## move money for 200 failovers, while nodes, databases, services and links fail
 	scripts/bank.sh --faults all --failovers 200 --workers 16 --pace 10ms
 
-loads-batches: ## check that batches fail none of 10,000 generated loads that commit without them
-	$(GO) test -vet=off -v -timeout 90m -run BatchesFailNoLoad ./coordinator/internal/prepare -loads 10000
-
-loads: loads-batches databases ## after make loads-batches, check the scheduler on 2,500 generated loads (LOADS), and replay ten of them on PostgreSQL
-	$(GO) test -vet=off -v -timeout 90m -run GeneratedLoads -bench Replay -benchtime 1x ./coordinator/internal/prepare -loads $(or $(LOADS),2500)
+loads: databases ## check the scheduler on 2,000 new loads for each experiment (LOADS, SEED), and replay ten fixed ones on PostgreSQL
+	DECREE_TEST_SEED=$(or $(SEED),$(DECREE_TEST_SEED),$$(date +%s)) \
+	  $(GO) test -vet=off -v -timeout 90m -run GeneratedLoads -bench Replay -benchtime 1x ./coordinator/internal/prepare -loads $(or $(LOADS),2000)
 
 bank-batches: databases ## batch transfers on a hot account through 50 failovers and 25 database crashes, and replay them
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -v -timeout 60m -run BatchedBank ./cmd/internal/harness/banktest $(if $(SEED),-batch.seed=$(SEED))

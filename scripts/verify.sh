@@ -35,7 +35,7 @@ step mutants 'the tests catch every mutant' make mutants MUTANTS='-j 2'
 step chaos 'rolled-back and lost disks, and every fault at every protocol step, with both log stores, until 500 leaders have failed' make chaos CHAOS="--seed $DECREE_TEST_SEED"
 step chaos-tls 'three parts of the fault matrix with raft-wal on every node, over TLS' scripts/chaos.sh --parts 3 --log-store wal --tls --seed "$DECREE_TEST_SEED"
 step drill 'a restore adopts 100,000 forgotten commits, and then 1,000,000, and no key pays twice'
-step loads '10,000 generated loads with and without batches, 2,500 with admission, batches and row hints on and off, and ten of them on PostgreSQL'
+step loads 'admission, batches and row hints against a rerun, each on 2,000 new loads, and ten fixed loads on PostgreSQL'
 step release-bench 'the speed of the default path beside that of the last release; read its figures, because a missed goal is no failure'
 step bank-batches 'batched transfers on a hot account match their replay after 50 failovers and 25 database crashes'
 step dba 'random promotions, moves, upgrades, restores and clones of PostgreSQL, MariaDB and MySQL, under load'

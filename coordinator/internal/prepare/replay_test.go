@@ -62,7 +62,7 @@ func modelServes(l load) (mean float64, runs []float64) {
 
 // BenchmarkReplay runs the first loads that are replayable on a node and real servers, and compares them with the model.
 func BenchmarkReplay(b *testing.B) {
-	for seed, n := *firstSeed, 0; n < replayedLoads; seed++ {
+	for seed, n := uint64(0), 0; n < replayedLoads; seed++ {
 		l := generate(seed)
 		l.rowHints = true // The driver names the row of every statement here.
 		if !l.replayable() {
