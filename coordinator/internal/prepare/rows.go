@@ -145,13 +145,6 @@ func (r *row) countVote(wasted float64, now time.Time) {
 	}
 }
 
-// restoreRowQueues forgets the turns that batches may have taken.
-func (p *Participant) restoreRowQueues() {
-	for _, r := range p.rows {
-		r.wasted, r.unqueuedUntil = 0, time.Time{}
-	}
-}
-
 // turnsOfOthers estimates how often batches, blocks or other programs have held the row between its last holder and the
 // next one's yes vote. A slow statement looks the same, and only loses the benefit of the queue.
 func (r *row) turnsOfOthers(next *branch, now time.Time) float64 {

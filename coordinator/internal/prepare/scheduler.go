@@ -172,9 +172,6 @@ func (s *Scheduler) nextBatch(now time.Time) Act {
 	alone, start, suspended := s.batches.Next(now)
 	if suspended != nil {
 		s.acts.push(Act{Kind: Announce, Suspended: suspended})
-		for _, name := range suspended.Participants {
-			s.Participant(name).restoreRowQueues()
-		}
 	}
 	for _, m := range alone {
 		if m.Released() {
@@ -203,7 +200,6 @@ func (s *Scheduler) AddBatch(tx *Transaction, b *batching.Batch, now time.Time) 
 		}
 	}
 	s.admit(tx, admission.Request{Force: true}, tx.Drive.Branches(), 0, now)
-	b.Crowded = slices.ContainsFunc(tx.branches, func(b branch) bool { return b.at.Prepares.InFlight() > b.at.Prepares.Max/2 })
 }
 
 // PreferBatches makes the queues form batches even where those are slower, so that a test meets many of them.

@@ -263,13 +263,6 @@ func (s *Scheduler) TimedOut(tx *Transaction, now time.Time) (a Act) {
 
 // Stop reports that a transaction needs no more prepares. Its prepared branches keep their slots. It is idempotent.
 func (s *Scheduler) Stop(tx *Transaction, committed bool, now time.Time) {
-	if committed && !tx.stopped && tx.member == nil && tx.Resumed {
-		for _, b := range tx.branches {
-			if b.at != nil {
-				s.batches.Unlocked(b.at.Name, b.at.commitTime(), now)
-			}
-		}
-	}
 	tx.stopped, tx.committed = true, tx.committed || committed
 	tx.leaveBatches(committed, now)
 	for i, b := range tx.branches {

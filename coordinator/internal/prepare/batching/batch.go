@@ -13,8 +13,6 @@ const (
 	maxFailedPasses = 3
 	// firstSize limits a batch while the time of its statements is unknown.
 	firstSize = 16
-	// freeTurns is how long a batch may wait for the other holders of a row before that counts against it.
-	freeTurns = 3
 	// orderFor is how long passes visit the databases one at a time after a lock timeout.
 	orderFor = 2 * time.Second
 )
@@ -25,7 +23,6 @@ type Batch struct {
 	Members     []*Member     // of the current pass, sorted by txid
 	Deadline    time.Time     // may move later; after it, the caller cancels the pass and calls Dissolve
 	LockTimeout time.Duration // of the current pass
-	Crowded     bool          // set by the caller if passes may wait for a connection
 
 	queue        *queue
 	maxWait      time.Duration
@@ -34,9 +31,8 @@ type Batch struct {
 	busyUntil    time.Time     // see Queues.unlocked
 	work, queued time.Duration // the time that passes have spent on statements, and behind other batches
 	blocked      time.Duration // in passes that have met an outside lock
-	began        time.Time
-	passAt       time.Time // when the current pass began
-	workAt       time.Time // when it began, or may have got a lock
+	passAt       time.Time     // when the current pass began
+	workAt       time.Time     // when it began, or may have got a lock
 	preparedAt   time.Time
 	ended        bool
 }
@@ -65,8 +61,7 @@ func (q *queue) size() int {
 }
 
 func (q *queue) start(now time.Time) *Batch {
-	b := &Batch{Databases: q.names, queue: q, maxWait: q.maxWait, passAt: now, began: now, workAt: now}
-	b.LockTimeout = max(participants.BatchLockTimeout, min(q.commit, q.maxWait/3)) // The previous batch may still commit.
+	b := &Batch{Databases: q.names, queue: q, maxWait: q.maxWait, passAt: now, workAt: now, LockTimeout: participants.BatchLockTimeout}
 	count, bytes, size := 0, 0, q.size()
 	b.Members = q.take(func(m *Member) bool {
 		count, bytes = count+1, bytes+m.Bytes
@@ -112,11 +107,6 @@ func (s *Queues) unlocked(databases []string, commit time.Duration, began time.T
 			}
 		}
 	}
-}
-
-// Unlocked reports that a transaction of an earlier leader has committed at a database, where commits take that long.
-func (s *Queues) Unlocked(database string, commit time.Duration, now time.Time) {
-	s.unlocked([]string{database}, commit, now, true, now)
 }
 
 // mayQueueAt reports whether the current pass may have waited for another batch or member, and not an outside lock.
@@ -176,42 +166,29 @@ func (b *Batch) AfterPass(passes []participants.Pass, now time.Time) Step {
 		q.charge(b.spent(now), len(b.Members), b.reason(), now)
 		return Prepare
 	}
-	late := !now.Before(b.Deadline) || b.spent(now) > q.lead+q.debt()+q.earns(len(b.Members))
-	if b.passAt, b.workAt = now, now; late || len(b.Members) < 2 || b.failedPasses == maxFailedPasses {
+	b.passAt, b.workAt = now, now
+	if !now.Before(b.Deadline) || len(b.Members) < 2 || b.failedPasses == maxFailedPasses {
 		return Dissolve
 	}
 	return Repeat
 }
 
-// addWork counts the current pass, without the time for which it may have waited for other batches.
-func (b *Batch) addWork(now time.Time) {
-	work := now.Sub(b.workAt)
-	if waited := min(work, b.LockTimeout); b.queued > 0 {
-		work, b.queued = work-waited, b.queued+waited
-	}
-	b.work += work
-}
+// addWork counts the current pass, from when it may have got its lock.
+func (b *Batch) addWork(now time.Time) { b.work += now.Sub(b.workAt) }
 
 func (b *Batch) updateCost() {
-	if !b.Crowded {
-		// Earlier batches may have been slow for a reason that has passed.
-		w := &b.queue.work
-		w.sum = min(w.sum, 4*float64(b.work)/float64(b.size)*w.count)
-		w.add(b.work, float64(b.size), 0.5)
-		b.queue.statement = w.value()
-		b.queue.resizeSeats()
-	}
+	q := b.queue
+	q.work.add(b.work, float64(b.size), 0.5)
+	q.statement = q.work.value()
+	q.resizeSeats()
 }
 
-// spent returns the time that counts against the batches of the queue. A few turns behind other batches are free.
+// spent returns the time that counts against the batches of the queue. Turns behind other batches are free.
 func (b *Batch) spent(now time.Time) time.Duration {
-	switch {
-	case now.Before(b.queue.failingUntil) && b.wasBehindOthers(): // Members alone would only lengthen that queue.
+	if now.Before(b.queue.failingUntil) && b.wasBehindOthers() { // Members alone would only lengthen that queue.
 		return b.work
-	case b.Crowded:
-		return now.Sub(b.began)
 	}
-	return max(b.work+b.blocked, now.Sub(b.began)-freeTurns*turn(b.queue.commit))
+	return b.work + b.blocked
 }
 
 // wasBehindOthers reports whether the batch may have waited for the commit of another batch or member.

@@ -5,8 +5,6 @@ import (
 	"maps"
 	"slices"
 	"time"
-
-	"github.com/decree-tx/decree/coordinator/internal/drive"
 )
 
 // Batches run one at a time, so they can be slower than transactions that run side by side. A queue therefore keeps
@@ -44,8 +42,6 @@ const (
 	blockedPermits = 4
 	blockedPart    = 8
 	longestBlock   = 2 * time.Second
-	// reportTime is long enough for a database to report a lock wait.
-	reportTime = drive.SlowPollInterval * 5 / 2
 
 	// Batches may lose this part of a timeout before they are suspended, within the bounds of minDebt and longestWait.
 	debtPart = 32
@@ -84,26 +80,24 @@ type evidence struct {
 	since time.Time
 
 	// These describe the batches.
-	cause     cause         // for which they have returned
-	lead      time.Duration // the time that they have earned, less what they have spent
-	lease     time.Duration
-	members   int       // that have ended during the lease
-	latency   mean      // of those members
-	blockedAt time.Time // zero once batches have paid off again
+	cause   cause         // for which they have returned
+	lead    time.Duration // the time that they have earned, less what they have spent
+	lease   time.Duration
+	members int  // that have ended during the lease
+	latency mean // of those members
 
 	// These describe the members that run alone.
-	waiters      int           // those that have waited for a lock, and have not ended
-	handedOverAt time.Time     // when the last of them has committed; zero while there are none
-	refilled     bool          // since then, another member has begun to wait
-	gap          mean          // the time from one end to the next, which is the inverse of their rate
-	gapCommit    time.Duration // queue.commit when that was measured
+	waiters      int       // those that have waited for a lock, and have not ended
+	handedOverAt time.Time // when the last of them has committed; zero while there are none
+	refilled     bool      // since then, another member has begun to wait
+	gap          mean      // the time from one end to the next, which is the inverse of their rate
 	endedAt      time.Time
 	fastest      time.Duration
 	statement    time.Duration // as the last batch has measured it, or less if a member was quicker; 0 if unknown
 	quick        int           // in this comparison
 	excess       time.Duration // their latency above a limit
 
-	// A trial of batches can delay members, so it waits while they are slow or short of time, unless they fail anyway.
+	// A trial of batches can delay members, so it waits while they are short of time, unless they fail anyway.
 	riskyUntil, failingUntil time.Time
 	pauses                   [2]pause // by cause
 
@@ -133,12 +127,11 @@ func (q *queue) begin(now time.Time) {
 	}
 }
 
-// mayRunAlone reports whether the mode lets one more member run alone. A comparison waits for the running batch, with
-// which its members could deadlock.
+// mayRunAlone reports whether the mode lets one more member run alone.
 func (q *queue) mayRunAlone() bool {
 	switch q.mode {
 	case comparing:
-		return q.running == nil && q.alone+q.inFlight < max(q.quick, firstPermits)
+		return q.alone+q.inFlight < max(q.quick, firstPermits)
 	case blocked:
 		return q.alone < blockedPermits
 	}
@@ -148,9 +141,8 @@ func (q *queue) mayRunAlone() bool {
 // fallBack stops the batches. If they wait for locks, it first finds out whether all members would. Behind a hot row,
 // each one that ran alone would later delay the batches by a whole commit.
 func (q *queue) fallBack(reason string, now time.Time) {
-	waits := reason == locked || q.waiters > 0 || q.running != nil && q.running.wasBehindOthers()
-	if q.mode == batching && waits && now.Sub(q.blockedAt) > longestPause {
-		q.mode, q.since, q.blockedAt = blocked, now, now
+	if q.mode == batching && (reason == locked || q.waiters > 0) {
+		q.mode, q.since = blocked, now
 		q.markDue()
 	} else if q.mode < blocked {
 		q.suspend(reason, now)
@@ -187,7 +179,7 @@ func (q *queue) resumeGroup(now time.Time) {
 	var group []*queue
 	for _, other := range q.all.queues {
 		overlaps := slices.ContainsFunc(other.names, func(name string) bool { return slices.Contains(q.names, name) })
-		if other == q || overlaps && other.waiters > 0 && (other.statement <= other.commit/2 || now.Before(other.failingUntil)) {
+		if other == q || (overlaps && other.waiters > 0) {
 			group = append(group, other)
 		}
 	}
@@ -207,7 +199,8 @@ func (q *queue) mayResume(why cause, now time.Time) bool {
 	case now.Before(q.pauses[why].until), !failing && now.Before(q.riskyUntil):
 		return false
 	}
-	return q.statement <= min(q.perMember(), gap*3/4) || waited > longestPause
+	// Batches save a busy CPU nothing if the statements take most of the time.
+	return why == hotRow || q.statement <= min(q.perMember(), gap*3/4) || waited > longestPause
 }
 
 // review makes the changes of mode that depend on time, or on reports of lock waits.
@@ -217,19 +210,20 @@ func (q *queue) review(now time.Time) {
 	case batching:
 		// Before the first batch, a member that is slow alone shows that the others should not share its fate.
 		untried := !q.all.Eager && q.work.count == 0 && q.gap.count == 0 && q.cause != hotRow && q.inFlight == 0 && len(q.waiting) > 0
-		if stuck || untried && (q.alone > 0 && !q.awaitsAlone(now) || q.commit > 0 && q.statement > 2*q.commit) {
+		if stuck || (untried && q.alone > 0 && !q.awaitsAlone(now)) {
 			q.fallBack(slow, now)
 		} else if q.running == nil && q.members >= leaseMembers && now.Sub(q.since) >= q.lease {
+			// The members of a comparison could deadlock with a running batch.
 			q.mode, q.since, q.quick, q.excess = comparing, now, 0, 0
 		}
 	case comparing:
-		if q.waiters > 1 || stuck && q.waiters > 0 {
+		if stuck && q.waiters > 0 {
 			q.resume(hotRow, now)
 		} else if stuck {
 			q.suspend(slow, now)
 		}
 	case blocked:
-		if now.Sub(q.since) >= min(q.timeout/blockedPart, longestBlock) || q.waiters < q.alone && now.Sub(q.lastAloneAt) > reportTime {
+		if now.Sub(q.since) >= min(q.timeout/blockedPart, longestBlock) {
 			q.suspend(locked, now)
 		}
 	case suspended:
@@ -240,15 +234,13 @@ func (q *queue) review(now time.Time) {
 }
 
 // perMember returns the time that a batch may spend on each member. That is what the member took alone, but at most a
-// commit, because slower statements gain too little for the risk. Twice that is allowed once members have failed. It
-// shrinks if commits have become quicker since.
+// commit, because slower statements gain too little for the risk. Twice that is allowed once members have failed.
 func (q *queue) perMember() time.Duration {
-	quicker := min(float64(q.commit)/float64(max(q.gapCommit, 1)), 1)
 	most := q.commit
 	if q.since.Sub(q.failingUntil) < 2*longestLease {
 		most *= 2
 	}
-	return min(time.Duration(float64(q.gap.value())*quicker), most)
+	return min(q.gap.value(), most)
 }
 
 // earns returns the time that a batch may spend on its passes. A short one does no harm, and is judged by comparisons.
@@ -263,9 +255,8 @@ func (q *queue) charge(spent time.Duration, prepared int, reason string, now tim
 	if prepared > 0 {
 		spent -= q.earns(prepared)
 	}
-	switch q.lead = min(q.lead-spent, q.maxWait); {
-	case q.lead >= 0:
-		q.blockedAt = time.Time{}
+	q.lead = min(q.lead-spent, q.maxWait)
+	switch {
 	case q.lead >= -q.debt():
 	case prepared > 0 && reason != rejected && q.statement <= q.commit/8:
 		// The batch was only large. A comparison measures its members alone, without risking a backlog.
@@ -285,12 +276,10 @@ func (s *Queues) Refused(m *Member, now time.Time) {
 // observe learns from a member that has ended.
 func (q *queue) observe(m *Member, committed bool, now time.Time) {
 	took, left := now.Sub(m.startedAt), m.Deadline.Sub(now)
-	// If lock waits fill the connections, a member may only have waited for one of those.
-	slowStatement := m.state == alone && committed && !m.waited && took > max(reportTime, 4*q.commit) && (q.alone < minSeats || q.waiters == 0)
 	switch {
 	case !committed && left <= 0:
 		q.failingUntil = now.Add(m.Timeout)
-	case left < m.Timeout*3/4, slowStatement:
+	case left < m.Timeout*3/4:
 		q.riskyUntil = now.Add(time.Second)
 	}
 	if m.state == alone && committed && (q.statement > 0 || !m.waited) && (q.mode != batching || q.work.count == 0) {
@@ -300,14 +289,14 @@ func (q *queue) observe(m *Member, committed bool, now time.Time) {
 	case q.mode == batching:
 		if m.state >= inBatch && !m.joinedAt.Before(q.since) && (m.state != alone || m.startedAt.After(m.joinedAt)) {
 			q.members++
-			q.latency.add(min(now.Sub(m.joinedAt), 2*took), 1, 255.0/256) // A longer wait is a backlog that would drain.
+			q.latency.add(now.Sub(m.joinedAt), 1, 255.0/256)
 		}
 	case m.state != alone:
 	case q.mode != blocked:
 		q.observeAlone(m, committed, now)
-	case m.waited && committed && q.statement <= 2*q.commit:
+	case m.waited && committed:
 		q.resumeGroup(now)
-	case !m.waited && !m.startedAt.Before(q.since), m.waited && committed:
+	case !m.waited && !m.startedAt.Before(q.since):
 		q.suspend(locked, now)
 	}
 }
@@ -317,7 +306,6 @@ func (q *queue) observeAlone(m *Member, committed bool, now time.Time) {
 	took := now.Sub(m.startedAt)
 	if q.mode == suspended || m.waited { // Otherwise, the permits limit the rate.
 		q.gap.add(min(took, now.Sub(q.endedAt), 4*q.commit), 1, 63.0/64)
-		q.gapCommit = q.commit
 	}
 	if q.endedAt = now; !committed {
 		return
@@ -335,6 +323,7 @@ func (q *queue) observeAlone(m *Member, committed bool, now time.Time) {
 	default:
 		usual := 2 * q.fastest
 		q.excess = min(max(q.excess+min(took-usual, usual), 0), busyExcess*usual)
+		// Failures count too, because a database may not report the waits for a hot row.
 		if q.excess == busyExcess*usual && (q.gap.value() < busyGap || now.Before(q.failingUntil)) && q.mayResume(busy, now) {
 			q.resume(busy, now)
 		}

@@ -43,8 +43,7 @@ func TestBlockedQueueReturnsToBatchesWhenTheLockMoves(t *testing.T) {
 
 func TestBlockedQueueReleasesItsMembers(t *testing.T) {
 	for name, then := range map[string]func(*testQueue, []*Member){
-		"one needs no lock":  func(q *testQueue, running []*Member) { running[0].End(true, q.after(ms)) },
-		"one is merely slow": func(q *testQueue, _ []*Member) { q.after(reportTime + ms) },
+		"one needs no lock": func(q *testQueue, running []*Member) { running[0].End(true, q.after(ms)) },
 		"the lock never ends": func(q *testQueue, running []*Member) {
 			for _, m := range running {
 				m.WaitsForLock()

@@ -107,11 +107,10 @@ type queue struct {
 	running  *Batch        // the batch that is not prepared yet
 	inFlight int           // batches from their start to their delivery
 
-	alone       int // members in that state
-	lastAloneAt time.Time
-	aloneUntil  time.Time // when they stop delaying the next batch, unless another one ends
-	group       []*queue  // see resumeGroup
-	orderUntil  time.Time // see Batch.InOrder
+	alone      int       // members in that state
+	aloneUntil time.Time // when they stop delaying the next batch, unless another one ends
+	group      []*queue  // see resumeGroup
+	orderUntil time.Time // see Batch.InOrder
 
 	timeout, commit time.Duration // of the member that has joined last
 	work            mean          // the time of the last few batches' passes, for each member
@@ -277,7 +276,7 @@ func (q *queue) waitLimit() time.Duration { return max(q.maxWait, q.aloneTime())
 
 func (q *queue) runAlone(m *Member, now time.Time) {
 	q.alone++
-	m.state, m.startedAt, q.lastAloneAt, q.aloneUntil = alone, now, now, now.Add(q.aloneTime())
+	m.state, m.startedAt, q.aloneUntil = alone, now, now.Add(q.aloneTime())
 }
 
 func (q *queue) release(members []*Member) {

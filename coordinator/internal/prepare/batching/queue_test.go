@@ -121,7 +121,6 @@ func TestBatchIsSizedFromMeasuredTime(t *testing.T) {
 	}{
 		"quick":   {func(q *testQueue, b *Batch) { q.commit(b, ms) }, 64},
 		"slow":    {func(q *testQueue, b *Batch) { q.commit(b, 10*ms) }, 33},
-		"crowded": {func(q *testQueue, b *Batch) { b.Crowded = true; q.commit(b, 10*ms) }, firstSize},
 		"timeout": {func(q *testQueue, b *Batch) { b.Dissolve(q.after(600 * ms)) }, 5},
 		"error":   {func(q *testQueue, b *Batch) { b.Dissolve(q.after(400 * ms)) }, firstSize},
 		"locked":  {func(q *testQueue, b *Batch) { b.AfterPass(waited, q.after(400*ms)); b.Dissolve(q.after(100 * ms)) }, firstSize},
@@ -246,7 +245,6 @@ func TestWaitsForOtherBatchesDoNotCountAsWork(t *testing.T) {
 		if got := b.Deadline.Sub(q.now); got != spare {
 			t.Errorf("the batch has %s left, want %s", got, spare)
 		}
-		q.after(spare - longestWait)
 		if q.commit(b, ms); b.queue.member() != ms {
 			t.Errorf("measured %s for a member", b.queue.member())
 		}
