@@ -312,3 +312,13 @@ func TestRowThatIsHotAfterAnIdlePeriodGetsBatches(t *testing.T) {
 		}
 	}
 }
+
+// Two clients never form a batch, because one runs alone while the other waits for it.
+func TestTwoClientsWithSlowStatementsStopTakingTurns(t *testing.T) {
+	pair := payments(0, "a", "b")
+	pair.workers, pair.hot, pair.statement, pair.timeout = 2, 0, 30*ms, 15*time.Second
+	l := onSlowDisks(pair)
+	if on, off := simulate(l, allOn), simulate(l, withoutBatches); losesRate(l, on, off) {
+		t.Errorf("%v, but without batches %v", on, off)
+	}
+}

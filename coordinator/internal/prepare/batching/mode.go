@@ -335,7 +335,8 @@ func (q *queue) observeAlone(m *Member, committed bool, now time.Time) {
 func (q *queue) compare(took time.Duration, now time.Time) {
 	limit := q.latency.value()
 	if q.quick < 2*firstPermits {
-		limit = min(limit, q.commit+q.member())
+		// Before the first batch, only the members that ran alone have shown how long a statement takes.
+		limit = min(limit, q.commit+max(q.member(), q.statement))
 	}
 	if q.excess = max(q.excess+min(took-limit, limit/2), 0); q.excess > limit*time.Duration(q.quick/(2*firstPermits))/2 {
 		q.resume(busy, now)
