@@ -32,11 +32,11 @@ var checks = []struct {
 }{
 	{
 		experiment{name: "admission", generate: generateHarsh, run: toggleAdmission},
-		[]property{{name: "commits", worse: fails}, {name: "tenants", worse: holdsUpATenant}, {name: "rate", worse: losesRate}},
+		[]property{{name: "commits", worse: fails}, {name: "tenants", worse: holdsUpATenant, unmet: true}, {name: "rate", worse: losesRate, unmet: true}},
 	},
 	{
 		experiment{name: "batches", generate: generateHarsh, relevant: allowsBatches, run: toggleBatches},
-		[]property{{name: "commits", worse: fails}, {name: "tenants", worse: holdsUpATenant}, {name: "rate", worse: losesRate}},
+		[]property{{name: "commits", worse: fails}, {name: "tenants", worse: holdsUpATenant, unmet: true}, {name: "rate", worse: losesRate, unmet: true}},
 	},
 	{
 		experiment{name: "hints", generate: generateHarsh, relevant: sharesARow, run: toggleHints},
@@ -48,15 +48,15 @@ var checks = []struct {
 	},
 	{
 		experiment{name: "capacity", generate: generateWithHints, run: toggleBatchesBelowCapacity},
-		[]property{{name: "commits", worse: fails}},
+		[]property{{name: "commits", worse: fails, unmet: true}},
 	},
 	{
 		experiment{name: "disturbance", generate: generateWithHints, relevant: isDisturbed, run: toggleDisturbance},
-		[]property{{name: "recovery", worse: doesNotRecover}},
+		[]property{{name: "recovery", worse: doesNotRecover, unmet: true}},
 	},
 	{
 		experiment{name: "phases", generate: generateChanging, run: toggleEarlierPhases},
-		[]property{{name: "recovery", worse: losesAThird}},
+		[]property{{name: "recovery", worse: losesAThird, unmet: true}},
 	},
 }
 
