@@ -405,7 +405,7 @@ func (w *world) pass(x *run, b *batching.Batch) {
 }
 
 // runMembers is the driver's part of a pass, which never waits for a lock while it holds another member's. If a member
-// after the first is refused a lock, the driver rolls back, runs that member by itself until it gets the lock, rolls
+// after the first is refused a lock, the driver rolls back, runs only that member until it gets the lock, rolls
 // back again, and starts over. From the first refusal, all waits share one lock timeout.
 func (s *session) runMembers(b *batching.Batch, pass *participants.Pass, done func()) {
 	w := s.w
