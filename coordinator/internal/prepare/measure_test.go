@@ -90,15 +90,22 @@ func count(all []trial, worse comparison) (sum tally) {
 
 func (sum tally) showsHarm() bool { return signTest(len(sum.harmed), sum.byChance) < significance }
 
+// exceeds reports whether significantly more than a share of n loads are harmed.
+func (sum tally) exceeds(share float64, n int) bool {
+	return binomialTail(len(sum.harmed), n, share) < significance
+}
+
 // signTest returns the probability that a fair coin shows at least that many heads in heads+tails tosses.
-func signTest(heads, tails int) (p float64) {
+func signTest(heads, tails int) float64 { return binomialTail(heads, heads+tails, 0.5) }
+
+// binomialTail returns the probability of at least that many successes in n tries.
+func binomialTail(least, n int, chance float64) (p float64) {
 	logFactorial := func(n int) float64 {
 		value, _ := math.Lgamma(float64(n + 1))
 		return value
 	}
-	n := heads + tails
-	for k := heads; k <= n; k++ {
-		p += math.Exp(logFactorial(n) - logFactorial(k) - logFactorial(n-k) - float64(n)*math.Ln2)
+	for k := least; k <= n; k++ {
+		p += math.Exp(logFactorial(n) - logFactorial(k) - logFactorial(n-k) + float64(k)*math.Log(chance) + float64(n-k)*math.Log1p(-chance))
 	}
 	return p
 }
@@ -111,6 +118,9 @@ func TestSignTestGivesBinomialProbabilities(t *testing.T) {
 		if got := signTest(c.heads, c.tails); math.Abs(got-c.want) > 1e-9 {
 			t.Errorf("%d heads and %d tails: got %v, want %v", c.heads, c.tails, got, c.want)
 		}
+	}
+	if got := binomialTail(2, 3, 0.1); math.Abs(got-0.028) > 1e-9 {
+		t.Errorf("2 of 3 at a chance of 0.1: got %v, want 0.028", got)
 	}
 }
 

@@ -22,8 +22,9 @@ const heldUp = 1500 * ms
 type property struct {
 	name  string
 	worse comparison
-	// unmet marks a property that the scheduler is known to lack. It is only measured, and DESIGN.md has the figures.
-	unmet bool
+	// knownHarm is set for a property that the scheduler is known to lack. It is the share of loads that were measured
+	// to be worse only with the mechanism (see DESIGN.md). The test fails if that grows. Lower it after a fix, and never raise it.
+	knownHarm float64
 }
 
 var checks = []struct {
@@ -32,11 +33,11 @@ var checks = []struct {
 }{
 	{
 		experiment{name: "admission", generate: generateHarsh, run: toggleAdmission},
-		[]property{{name: "commits", worse: fails}, {name: "tenants", worse: holdsUpATenant, unmet: true}, {name: "rate", worse: losesRate, unmet: true}},
+		[]property{{name: "commits", worse: fails}, {name: "tenants", worse: holdsUpATenant, knownHarm: 0.012}, {name: "rate", worse: losesRate, knownHarm: 0.058}},
 	},
 	{
 		experiment{name: "batches", generate: generateHarsh, relevant: allowsBatches, run: toggleBatches},
-		[]property{{name: "commits", worse: fails}, {name: "tenants", worse: holdsUpATenant, unmet: true}, {name: "rate", worse: losesRate, unmet: true}},
+		[]property{{name: "commits", worse: fails}, {name: "tenants", worse: holdsUpATenant, knownHarm: 0.01}, {name: "rate", worse: losesRate, knownHarm: 0.037}},
 	},
 	{
 		experiment{name: "hints", generate: generateHarsh, relevant: sharesARow, run: toggleHints},
@@ -48,15 +49,15 @@ var checks = []struct {
 	},
 	{
 		experiment{name: "capacity", generate: generateWithHints, run: toggleBatchesBelowCapacity},
-		[]property{{name: "commits", worse: fails, unmet: true}},
+		[]property{{name: "commits", worse: fails, knownHarm: 0.03}},
 	},
 	{
 		experiment{name: "disturbance", generate: generateWithHints, relevant: isDisturbed, run: toggleDisturbance},
-		[]property{{name: "recovery", worse: doesNotRecover, unmet: true}},
+		[]property{{name: "recovery", worse: doesNotRecover, knownHarm: 0.007}},
 	},
 	{
 		experiment{name: "phases", generate: generateChanging, run: toggleEarlierPhases},
-		[]property{{name: "recovery", worse: losesAThird, unmet: true}},
+		[]property{{name: "recovery", worse: losesAThird, knownHarm: 0.034}},
 	},
 }
 
@@ -71,10 +72,13 @@ func TestGeneratedLoads(t *testing.T) {
 			all := c.trials(seed, *loadCount)
 			for _, p := range c.properties {
 				sum := count(all, p.worse)
-				t.Logf("%s: %d loads are worse only with it, %d only in the rerun (p = %.2g), and %d are better; known to be unmet: %t",
-					p.name, len(sum.harmed), sum.byChance, signTest(len(sum.harmed), sum.byChance), sum.helped, p.unmet)
-				if sum.showsHarm() && !p.unmet {
+				t.Logf("%s: %d loads are worse only with it, %d only in the rerun (p = %.2g), and %d are better",
+					p.name, len(sum.harmed), sum.byChance, signTest(len(sum.harmed), sum.byChance), sum.helped)
+				switch {
+				case p.knownHarm == 0 && sum.showsHarm():
 					t.Errorf("%s: more loads are worse than chance explains; -explain prints them", p.name)
+				case p.knownHarm > 0 && sum.exceeds(p.knownHarm, len(all)):
+					t.Errorf("%s: more than the known %.1f%% of the loads are worse; -explain prints them", p.name, 100*p.knownHarm)
 				}
 				if *explain {
 					for _, h := range sum.harmed {

@@ -212,8 +212,8 @@ func (q *queue) review(now time.Time) {
 		untried := !q.all.Eager && q.work.count == 0 && q.gap.count == 0 && q.cause != hotRow && q.inFlight == 0 && len(q.waiting) > 0
 		if stuck || (untried && q.alone > 0 && !q.awaitsAlone(now)) {
 			q.fallBack(slow, now)
-		} else if q.running == nil && q.members >= leaseMembers && now.Sub(q.since) >= q.lease {
-			// The members of a comparison could deadlock with a running batch.
+		} else if q.running == nil && q.members >= leaseMembers && q.latency.count > 0 && now.Sub(q.since) >= q.lease {
+			// The members of a comparison could deadlock with a running batch, and it needs a latency to compare with.
 			q.mode, q.since, q.quick, q.excess = comparing, now, 0, 0
 		}
 	case comparing:

@@ -128,3 +128,23 @@ func TestSuspensionNamesItsCause(t *testing.T) {
 		}
 	}
 }
+
+// A large first batch asks for a comparison before any of its members has ended. With no latency to compare with, no
+// member would be quick or slow, and the queue would let only two run at a time forever.
+func TestComparisonWaitsForTheLatencyOfABatch(t *testing.T) {
+	now := time.Unix(1e9, 0)
+	q := &queue{all: &Queues{}, maxWait: longestWait, timeout: 15 * time.Second, commit: 10 * time.Millisecond}
+	q.begin(now)
+	q.charge(time.Second, 64, slow, now)
+	q.review(now)
+	if q.mode != batching {
+		t.Fatalf("the mode is %d before a member has ended, want batching", q.mode)
+	}
+	member := &Member{queue: q, state: inBatch, joinedAt: now, startedAt: now, Timeout: q.timeout, Deadline: now.Add(q.timeout)}
+	now = now.Add(time.Second)
+	member.End(true, now)
+	q.review(now)
+	if q.mode != comparing {
+		t.Errorf("the mode is %d afterwards, want comparing", q.mode)
+	}
+}
