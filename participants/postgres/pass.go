@@ -186,7 +186,8 @@ func (r *pass) mayRun(ctx context.Context, member []statement) (ok bool, err err
 				r.s.rollback(ctx)
 				delete(r.outdated, st.key)
 				var obstacle string
-				if obstacle, err = r.s.prove(ctx, st.key, st.Statement, r.lockTimeout); err == nil {
+				obstacle, err = r.s.prove(ctx, st.key, st.Statement, r.lockTimeout)
+				if err == nil {
 					r.p.sharing.Examined(st.Statement, obstacle)
 				}
 				ok = err == nil && obstacle == ""
