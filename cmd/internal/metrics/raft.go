@@ -8,7 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	gometrics "github.com/hashicorp/go-metrics/compat"
+	gometrics "github.com/hashicorp/go-metrics"
 	"github.com/prometheus/client_golang/prometheus"
 )
 
