@@ -1,5 +1,5 @@
-// Command decree-lab has the tools that test and measure decree itself: the demo, the bank, chaos and
-// the benchmark suite. It starts its nodes from the decree binary, so it tests the program that users run.
+// Command decree-lab has the tools that test decree itself: the demo, the bank and chaos.
+// It starts its nodes from the decree binary, so it tests the program that users run.
 package main
 
 import (
@@ -25,7 +25,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 func newRoot(env *cli.Env) *cobra.Command {
 	root := &cobra.Command{
 		Use:           "decree-lab",
-		Short:         "test and measure decree with real processes on this machine",
+		Short:         "test decree with real processes on this machine",
 		Version:       cli.ReadBuildInfo().String(),
 		SilenceUsage:  true,
 		SilenceErrors: true,
@@ -34,7 +34,7 @@ func newRoot(env *cli.Env) *cobra.Command {
 	env.RegisterGlobalFlags(root)
 	_ = root.Flags().MarkHidden("context") // Every command starts its own cluster.
 	env.AddHint(databases.ErrMissing, "run scripts/test-databases.sh to install the missing databases")
-	root.AddCommand(bankCommand(env), chaosCommand(env), demoCommand(env), suiteCommand(env))
+	root.AddCommand(bankCommand(env), chaosCommand(env), demoCommand(env))
 	cli.AddFlagAliases(root)
 	return cli.AsGroup(root)
 }

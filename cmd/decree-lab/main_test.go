@@ -27,7 +27,7 @@ func runLab(t *testing.T, args ...string) result {
 
 func TestMissingBinaryNamesTheRemedy(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
-	for command, want := range map[string]string{"demo": "make build", "bank": "make build", "suite": "make build", "chaos": "scripts/chaos.sh"} {
+	for command, want := range map[string]string{"demo": "make build", "bank": "make build", "chaos": "scripts/chaos.sh"} {
 		if got := runLab(t, command); got.exit != cli.ExitUsage || !strings.Contains(got.stderr, want) {
 			t.Errorf("%s: exit %d: %s", command, got.exit, got.stderr)
 		}

@@ -153,7 +153,6 @@ var importRules = []importRule{
 	{"cmd/internal/harness/bank", "cmd/internal/localcluster cmd/internal/sqlaccounts transport/client transport/branch transport/api/... participants participants/kv participants/marker participants/participanttest/databases coordinator/linearizability"},
 	{"cmd/internal/harness/demo", "transport/client transport/api/... cmd/internal/harness/bank cmd/internal/harness/testcluster cmd/internal/localcluster"},
 	{"cmd/internal/harness/banktest", "transport/client transport/api/... participants participants/loopback/ports participants/participanttest/databases coordinator/linearizability cmd/internal/..."},
-	{"cmd/internal/harness/suite", "cmd/internal/bench"},
 	{"cmd/internal/harness/chaos", "transport/client transport/api/... participants participants/grpc participants/sim coordinator/linearizability cmd/internal/..."},
 	{"scripts/openapi", "transport/api/..."},
 	{"scripts/testreport", ""},
@@ -162,7 +161,7 @@ var importRules = []importRule{
 	// This package is public. It is under cmd because it runs the same servers as the binary.
 	{"cmd/embedded", libraries + " cmd/internal/*"},
 	{"cmd/decree", "cmd/internal/commands cmd/internal/cli cmd/internal/threads"},
-	{"cmd/decree-lab", "cmd/internal/harness/... cmd/internal/bench cmd/internal/commands/bench cmd/internal/cli cmd/internal/localcluster cmd/internal/participantserver participants/participanttest/databases"},
+	{"cmd/decree-lab", "cmd/internal/harness/... cmd/internal/cli cmd/internal/localcluster cmd/internal/participantserver participants/participanttest/databases"},
 	{"cmd/internal/commands", "cmd/internal/commands/* cmd/internal/cli cmd/internal/daemon cmd/internal/drivers transport/api/... transport/client"},
 	// Command groups share code through cli and the packages below, never through each other.
 	{"cmd/internal/commands/bench", libraries + " cmd/internal/* cmd/internal/bench/*"},
@@ -183,11 +182,11 @@ var importerRules = []struct {
 	{"coordinator/internal/coordinatortest", ""}, // only tests
 	{"cmd/internal/harness/...", "cmd/internal/harness/... cmd/internal/tests/... cmd/decree-lab"},
 	// In the decree binary, only the benchmark starts processes and databases.
-	{"cmd/internal/bench/...", "cmd/internal/bench cmd/internal/commands/bench cmd/internal/harness/... cmd/decree-lab"},
+	{"cmd/internal/bench/...", "cmd/internal/bench cmd/internal/commands/bench"},
 	{"cmd/internal/localcluster", "cmd/internal/bench cmd/internal/sqlaccounts cmd/internal/harness/... cmd/internal/tests/... cmd/decree-lab"},
 	{"cmd/internal/sqlaccounts", "cmd/internal/bench cmd/internal/harness/... cmd/internal/tests/..."},
 	{"cmd/internal/commands", "cmd/decree"},
-	{"cmd/internal/commands/*", "cmd/internal/commands cmd/decree-lab"},
+	{"cmd/internal/commands/*", "cmd/internal/commands"},
 	{"cmd/internal/cli", "cmd/decree cmd/decree-lab cmd/internal/commands/... cmd/internal/participantserver"},
 }
 

@@ -108,17 +108,6 @@ func NewCommand(env *cli.Env) *cobra.Command {
 	return cmd
 }
 
-// ParseFlags parses the flags of "decree bench".
-func ParseFlags(args []string) (benchmark.Config, error) {
-	var f benchFlags
-	cmd := &cobra.Command{}
-	f.register(cmd)
-	if err := cmd.ParseFlags(args); err != nil {
-		return benchmark.Config{}, err
-	}
-	return f.config()
-}
-
 func (f *benchFlags) register(cmd *cobra.Command) {
 	f.cfg = benchmark.Defaults()
 	f.wait = cli.WaitFlag(f.cfg.Wait)
