@@ -144,7 +144,6 @@ var importRules = []importRule{
 	{"cmd/internal/localcluster", "transport/client transport/api/... participants/loopback/ports participants/participanttest/poll cmd/internal/testcerts"},
 	{"cmd/internal/sqlaccounts", "transport/api/... participants/marker participants/statements participants/participanttest/databases cmd/internal/localcluster"},
 	{"cmd/internal/bench", "transport/client transport/api/... participants/loopback/ports participants/participanttest/databases cmd/internal/bench/* cmd/internal/localcluster cmd/internal/sqlaccounts cmd/internal/testcerts"},
-	{"cmd/internal/bench/bare", "cluster"},
 	{"cmd/internal/bench/trivial", "participants"},
 	{"cmd/internal/harness/testcluster", "transport/client transport/api/... cmd/internal/localcluster"},
 	{"cmd/internal/harness/clitest", "participants/loopback/ports"},

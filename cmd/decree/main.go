@@ -13,9 +13,8 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/threads"
 )
 
-// serving lists the long-running commands. It includes the Raft-only benchmark server, because
-// nodes are compared with it.
-var serving = []string{"server", "dev", "participant kv", "participant sim", "participant trivial", "bench bare"}
+// serving lists the long-running commands.
+var serving = []string{"server", "dev", "participant kv", "participant sim", "participant trivial"}
 
 // serves reports whether args start with one of the commands in serving.
 func serves(args []string) bool {

@@ -35,13 +35,9 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 	b := &bench{cfg: cfg, total: newCounted(), report: &Report{Version: cfg.Version, Started: time.Now(), Setting: setting(cfg)}}
 	var err error
 	switch {
-	case cfg.History > 0:
-		err = b.onCluster(ctx, b.history)
 	case cfg.HotFor > 0:
 		err = b.onEachCluster(ctx, b.burst)
-	case cfg.Stuck > 0:
-		err = b.onEachCluster(ctx, b.stuck)
-	case cfg.KillLeaderAt > 0 || cfg.TransferLeaderAt > 0:
+	case cfg.failover():
 		err = b.onEachCluster(ctx, b.failover)
 	default:
 		err = b.onCluster(ctx, b.ramp)
@@ -138,9 +134,6 @@ func setting(cfg Config) Setting {
 		Connections: cfg.Connections, InFlight: cfg.InFlight,
 		WarmupSeconds: cfg.Warmup.Seconds(), DurationSeconds: cfg.Duration.Seconds(), Rounds: cfg.Rounds,
 	}
-	if cfg.History > 0 {
-		s.Transactions, s.WarmupSeconds, s.DurationSeconds = cfg.History, 0, 0
-	}
 	if cfg.Databases() {
 		s.PayloadBytes, s.Rows, s.Zipf, s.HotSeconds = 0, cfg.Rows, cfg.Zipf, cfg.HotFor.Seconds()
 	}
@@ -161,22 +154,12 @@ func setting(cfg Config) Setting {
 	return s
 }
 
-// ramp measures every step, in rounds: bare Raft, decree, bare Raft, decree, and so on.
+// ramp measures every step in turn.
 func (b *bench) ramp(ctx context.Context) error {
-	var raft *bareRaft
-	if b.cfg.AgainstRaft {
-		var err error
-		if raft, err = b.cluster.startBare(ctx, b.cfg); err != nil {
-			return b.cluster.explain(err)
-		}
-		if raft.entryBytes, err = b.entryBytes(ctx); err != nil {
-			return err
-		}
-	}
 	for _, step := range b.cfg.Steps {
 		s := StepReport{Step: step}
 		for n := range b.cfg.Rounds {
-			r, err := b.round(ctx, step, raft, n+1)
+			r, err := b.round(ctx, step, n+1)
 			if err != nil {
 				return err
 			}
@@ -191,54 +174,11 @@ func (b *bench) ramp(ctx context.Context) error {
 	return nil
 }
 
-// samples is the number of transactions used to estimate their size in the log.
-const samples = 50
-
-// entryBytes returns the entry size for bare Raft. Unless it is configured, it is the log space
-// that a transaction uses when transactions run sequentially.
-func (b *bench) entryBytes(ctx context.Context) (int, error) {
-	if b.cfg.EntryBytes > 0 {
-		return b.cfg.EntryBytes, nil
-	}
-	before, err := b.cluster.leader(ctx)
-	if err != nil {
-		return 0, err
-	}
-	t := b.traffic()
-	for n := range uint64(samples) {
-		if _, err := t.run(ctx, n); err != nil {
-			return 0, err
-		}
-	}
-	after, err := b.cluster.leader(ctx)
-	if err != nil {
-		return 0, err
-	}
-	return max(int(after.GetEntryBytes()-before.GetEntryBytes())/samples, 1), nil
-}
-
 // round takes the n-th measurement of a step.
-func (b *bench) round(ctx context.Context, step Step, raft *bareRaft, n int) (r Round, err error) {
+func (b *bench) round(ctx context.Context, step Step, n int) (r Round, err error) {
 	of := ""
 	if b.cfg.Rounds > 1 {
 		of = fmt.Sprintf(", round %d of %d", n, b.cfg.Rounds)
-	}
-	if raft != nil {
-		b.say("bare Raft: %d callers%s", step.Clients, of)
-		m, err := raft.measure(ctx, b.cfg, step.Clients)
-		if err != nil {
-			return r, err
-		}
-		b.say("        %9s entries/s  p50 %s  p99 %s", Thousands(m.Throughput), Micros(m.Latency.P50), Micros(m.Latency.P99))
-		r.Bare = &m
-	}
-	if b.cfg.AgainstNoLog {
-		b.say("client without a log: %s%s", step, of)
-		m, err := b.measureNoLog(ctx, step)
-		if err != nil {
-			return r, err
-		}
-		r.NoLog = &m
 	}
 	b.say("decree: %s%s", step, of)
 	r.Decree, err = b.measure(ctx, step, b.profileDir(step, n))
@@ -257,12 +197,7 @@ func (b *bench) profileDir(step Step, n int) string {
 
 // measure puts the cluster under a load, and measures once it is warm.
 func (b *bench) measure(ctx context.Context, step Step, profiles string) (Measured, error) {
-	return b.measureLoad(ctx, step, profiles, b.traffic().run)
-}
-
-// measureLoad is measure with another function that runs the n-th transaction.
-func (b *bench) measureLoad(ctx context.Context, step Step, profiles string, run func(context.Context, uint64) (answer, error)) (Measured, error) {
-	l := newLoad(run)
+	l := newLoad(b.traffic().run)
 	l.start(ctx, step, b.cfg.InFlight)
 	m, err := b.observe(ctx, l, profiles)
 	l.stop()

@@ -7,7 +7,6 @@ import (
 	"os"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
@@ -34,7 +33,6 @@ type cluster struct {
 	ledgers     *ledgers         // nil unless the participants are databases
 	clients     []submitter      // for the load
 	admins      []*client.Client // one for each group, for all other calls
-	security    client.Security  // of all clients
 }
 
 // submitter is a client of a cluster, or of several groups.
@@ -105,7 +103,6 @@ func (c *cluster) startNodes(cfg Config) (err error) {
 			return err
 		}
 	}
-	c.security = certs.Operator()
 	var groups []client.Config
 	for n := range cfg.Groups {
 		var prefix string
@@ -119,7 +116,7 @@ func (c *cluster) startNodes(cfg Config) (err error) {
 			return err
 		}
 		c.groups, c.admins = append(c.groups, group), append(c.admins, group.Admin)
-		groups = append(groups, group.ClientConfig(c.security))
+		groups = append(groups, group.ClientConfig(certs.Operator()))
 	}
 	return c.dial(groups, cfg.Connections)
 }
@@ -269,8 +266,6 @@ func (c *cluster) roleOf(name string, leaders []string) role {
 		return leading
 	case isNode:
 		return following
-	case strings.HasPrefix(name, bareNode):
-		return idling
 	default:
 		return participating
 	}

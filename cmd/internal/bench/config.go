@@ -33,11 +33,8 @@ const (
 	maxRounds       = 100
 	maxNodes        = 5
 	maxGroups       = 12
-	maxStuck        = 100_000
-	maxHistory      = 1_000_000_000
 	maxRows         = 1_000_000 // more could not be inserted within the timeout of the start
 	maxZipf         = 10
-	maxNoLogClients = 128 // each needs a connection and a prepared transaction on the throwaway servers
 )
 
 // defaultRows is enough rows that uniformly chosen transfers almost never wait for each other.
@@ -87,8 +84,6 @@ type Config struct {
 	// HotFor, if not 0, moves all transfers to one row per database for this long, between
 	// Warmup and Duration.
 	HotFor time.Duration
-	// AgainstNoLog measures a hand-written client that keeps no log before each round.
-	AgainstNoLog bool
 
 	// Steps are the load levels, which run in order.
 	Steps []Step
@@ -112,20 +107,10 @@ type Config struct {
 	Duration, Warmup time.Duration
 	// Rounds is how often each step is measured; the report has the medians.
 	Rounds int
-	// AgainstRaft measures bare Raft before each round: three further processes that
-	// propose entries of EntryBytes, as many at once as there are clients.
-	AgainstRaft bool
-	EntryBytes  int // if 0, the measured size of a transaction in the log
 
 	// KillLeaderAt and TransferLeaderAt are the times after the warm-up at which the leader is
 	// killed or transfers leadership. Zero means never.
 	KillLeaderAt, TransferLeaderAt time.Duration
-	// Stuck is how many transactions wait, in a second measurement, at a participant
-	// that never answers and at one that answers late.
-	Stuck int
-	// History is the number of transactions of a history run, which replaces the timed
-	// measurement and requires Keys; 0 for none.
-	History uint64
 
 	// Profile is the directory for a CPU profile of each process; empty for none.
 	Profile string
@@ -177,16 +162,13 @@ func (c Config) Validate() error {
 	p.count("connections", c.Connections, 1, maxClients)
 	p.count("branches", c.Branches, 1, maxBranches)
 	p.count("payload", c.Payload, 1, maxPayload)
-	p.count("entry-bytes", c.EntryBytes, 0, maxPayload)
 	p.count("rounds", c.Rounds, 1, maxRounds)
-	p.count("stuck", c.Stuck, 0, maxStuck)
 	p.time("duration", c.Duration, time.Millisecond, maxDuration)
 	p.time("warmup", c.Warmup, 0, maxDuration)
 	p.time("patience", c.RequestTimeout, time.Millisecond, maxDuration)
 	c.validateSteps(&p)
 	c.validateMix(&p)
 	c.validateKind(&p)
-	c.validateHistory(&p)
 	c.validateDatabases(&p)
 	return errors.Join(p...)
 }
@@ -224,22 +206,17 @@ func (c Config) validateKind(p *problems) {
 	if (len(c.Endpoints) > 0) != (len(c.Targets) > 0) {
 		p.add("endpoints", "and --participant must be set together")
 	}
-	special := 0
-	for _, asked := range []bool{c.KillLeaderAt > 0, c.TransferLeaderAt > 0, c.Stuck > 0} {
-		if asked {
-			special++
-		}
+	failover := c.failover()
+	if c.KillLeaderAt > 0 && c.TransferLeaderAt > 0 {
+		p.add("kill-leader-at", "and --transfer-leader-at are mutually exclusive")
 	}
-	if special > 1 {
-		p.add("kill-leader-at,", "--transfer-leader-at and --stuck are mutually exclusive")
+	if failover && len(c.Endpoints) > 0 {
+		p.add("endpoints", "cannot be combined with --kill-leader-at or --transfer-leader-at: the benchmark injects faults only into its own cluster")
 	}
-	if special == 1 && len(c.Endpoints) > 0 {
-		p.add("endpoints", "cannot be combined with --kill-leader-at, --transfer-leader-at or --stuck: the benchmark injects faults only into its own cluster")
+	if failover && len(c.Steps) > 1 {
+		p.add("kill-leader-at", "and --transfer-leader-at cannot be combined with --ramp")
 	}
-	if special == 1 && (c.AgainstRaft || len(c.Steps) > 1) {
-		p.add("kill-leader-at,", "--transfer-leader-at and --stuck cannot be combined with --against-raft or --ramp")
-	}
-	if (c.KillLeaderAt > 0 || c.TransferLeaderAt > 0) && c.Nodes < 3 {
+	if failover && c.Nodes < 3 {
 		p.add("kill-leader-at", "and --transfer-leader-at need three nodes")
 	}
 	for name, at := range map[string]time.Duration{"kill-leader-at": c.KillLeaderAt, "transfer-leader-at": c.TransferLeaderAt} {
@@ -247,30 +224,13 @@ func (c Config) validateKind(p *problems) {
 			p.add(name, "%s: must be less than --duration (%s)", at, c.Duration)
 		}
 	}
-	if c.Groups > 1 && (c.AgainstRaft || special > 0 || len(c.Endpoints) > 0) {
-		p.add("groups", "cannot be combined with --against-raft, --kill-leader-at, --transfer-leader-at, --stuck or --endpoints, which apply to a single cluster")
-	}
-	if c.AgainstRaft && (len(c.Endpoints) > 0 || slices.ContainsFunc(c.Steps, Step.open)) {
-		p.add("against-raft", "cannot be combined with --endpoints or a fixed rate")
+	if c.Groups > 1 && (failover || len(c.Endpoints) > 0) {
+		p.add("groups", "cannot be combined with --kill-leader-at, --transfer-leader-at or --endpoints, which apply to a single cluster")
 	}
 }
 
-func (c Config) validateHistory(p *problems) {
-	if c.History == 0 {
-		return
-	}
-	if c.History < tenths || c.History > maxHistory {
-		p.add("history", "%d: must be between %d and %d", c.History, tenths, maxHistory)
-	}
-	if !c.Keys || c.Nodes < 3 {
-		p.add("history", "needs --keys and at least three nodes")
-	}
-	if len(c.Steps) > 1 || slices.ContainsFunc(c.Steps, Step.open) || c.Rounds > 1 || c.Groups > 1 || len(c.Endpoints) > 0 ||
-		c.AgainstRaft || c.KillLeaderAt > 0 || c.TransferLeaderAt > 0 || c.Stuck > 0 || c.Profile != "" {
-		p.add("history", "cannot be combined with --ramp, --rate, --rounds, --groups, --endpoints, --against-raft, "+
-			"--kill-leader-at, --transfer-leader-at, --stuck or --profile")
-	}
-}
+// failover reports whether the leader is replaced during the measurement.
+func (c Config) failover() bool { return c.KillLeaderAt > 0 || c.TransferLeaderAt > 0 }
 
 // Databases reports whether the participants are database servers that the bench starts.
 func (c Config) Databases() bool {
@@ -280,8 +240,8 @@ func (c Config) Databases() bool {
 
 func (c Config) validateDatabases(p *problems) {
 	if !c.Databases() {
-		if c.Rows != defaultRows || c.Zipf != 0 || c.HotFor != 0 || c.AgainstNoLog {
-			p.add("participants", "must name databases, such as postgres, for --rows, --zipf, --hot-for and --against-no-log")
+		if c.Rows != defaultRows || c.Zipf != 0 || c.HotFor != 0 {
+			p.add("participants", "must name databases, such as postgres, for --rows, --zipf and --hot-for")
 		}
 		return
 	}
@@ -291,22 +251,12 @@ func (c Config) validateDatabases(p *problems) {
 		p.add("zipf", "%g: must be between 0 and %d", c.Zipf, maxZipf)
 	}
 	if d := Defaults(); c.Branches != d.Branches || c.Payload != d.Payload || c.ParticipantsCount != d.ParticipantsCount ||
-		c.Abort+c.ReadOnly > 0 || c.Groups > 1 || len(c.Endpoints) > 0 || c.Stuck > 0 || c.History > 0 {
+		c.Abort+c.ReadOnly > 0 || c.Groups > 1 || len(c.Endpoints) > 0 {
 		p.add("participants", "%s cannot be combined with --branches, --payload, --participants-count, --abort, --read-only, "+
-			"--groups, --endpoints, --stuck or --history", c.Participants)
+			"--groups or --endpoints", c.Participants)
 	}
-	failover := c.KillLeaderAt > 0 || c.TransferLeaderAt > 0
-	if c.HotFor > 0 && (len(c.Steps) > 1 || c.AgainstRaft || c.AgainstNoLog || failover || c.Profile != "") {
-		p.add("hot-for", "cannot be combined with --ramp, --against-raft, --against-no-log, --kill-leader-at, --transfer-leader-at or --profile")
-	}
-	if !c.AgainstNoLog {
-		return
-	}
-	if c.Rows < defaultRows || c.Zipf != 0 || failover {
-		p.add("against-no-log", "needs at least %d rows, and cannot be combined with --zipf, --kill-leader-at or --transfer-leader-at", defaultRows)
-	}
-	if slices.ContainsFunc(c.Steps, func(s Step) bool { return s.open() || s.Clients > maxNoLogClients }) {
-		p.add("against-no-log", "needs at most %d clients, and cannot be combined with --rate", maxNoLogClients)
+	if c.HotFor > 0 && (len(c.Steps) > 1 || c.failover() || c.Profile != "") {
+		p.add("hot-for", "cannot be combined with --ramp, --kill-leader-at, --transfer-leader-at or --profile")
 	}
 }
 

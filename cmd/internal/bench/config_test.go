@@ -38,18 +38,13 @@ func TestValidate(t *testing.T) {
 		{"a kill after the end", func(c *Config) { c.KillLeaderAt = time.Minute }, "--kill-leader-at 1m0s: must be less than"},
 		{"a kill and a transfer", func(c *Config) { c.KillLeaderAt, c.TransferLeaderAt = 1, 1 }, "mutually exclusive"},
 		{"a kill of the only node", func(c *Config) { c.KillLeaderAt, c.Nodes = time.Second, 1 }, "need three nodes"},
-		{"a kill against raft", func(c *Config) { c.KillLeaderAt, c.AgainstRaft = time.Second, true }, "cannot be combined with --against-raft"},
-		{"a rate against raft", func(c *Config) { c.AgainstRaft, c.Steps = true, []Step{{Rate: 5}} }, "--against-raft cannot be combined"},
+		{"a kill in a ramp", func(c *Config) { c.KillLeaderAt, c.Steps = time.Second, []Step{{Clients: 1}, {Clients: 2}} }, "cannot be combined with --ramp"},
 		{"groups", func(c *Config) { c.Groups = 6 }, ""},
 		{"no groups", func(c *Config) { c.Groups = 0 }, "--groups 0: must be between 1 and 12"},
 		{"groups on an external cluster", func(c *Config) {
 			c.Groups, c.Endpoints, c.Targets = 2, []string{"a:1"}, []Target{{"a", ""}}
 		}, "--groups cannot be combined"},
-		{"groups against raft", func(c *Config) { c.Groups, c.AgainstRaft = 3, true }, "--groups cannot be combined"},
-		{"history", func(c *Config) { c.History, c.Keys = 1000, true }, ""},
-		{"history too short", func(c *Config) { c.History, c.Keys = 9, true }, "--history 9: must be between 10 and"},
-		{"history on one node", func(c *Config) { c.History, c.Keys, c.Nodes = 1000, true, 1 }, "at least three nodes"},
-		{"history at a rate", func(c *Config) { c.History, c.Keys, c.Steps = 1000, true, []Step{{Rate: 5}} }, "--history cannot be combined"},
+		{"groups with a kill", func(c *Config) { c.Groups, c.KillLeaderAt = 3, time.Second }, "--groups cannot be combined"},
 		{"unknown participant type", func(c *Config) { c.Participants = "oracle" }, `--participants "oracle": expected trivial, kv, postgres`},
 		{"databases", func(c *Config) { c.Participants, c.Rows, c.Zipf = PostgresMariaDB, 4, 0.99 }, ""},
 		{"rows without databases", func(c *Config) { c.Rows = 4 }, "--participants must name databases"},
@@ -57,8 +52,6 @@ func TestValidate(t *testing.T) {
 		{"a negative exponent", func(c *Config) { c.Participants, c.Zipf = Postgres, -1 }, "--zipf -1: must be between 0 and"},
 		{"databases with three branches", func(c *Config) { c.Participants, c.Branches = Postgres, 3 }, "cannot be combined with --branches"},
 		{"a burst with a kill", func(c *Config) { c.Participants, c.HotFor, c.KillLeaderAt = Postgres, 1, 1 }, "--hot-for cannot be combined"},
-		{"no log under contention", func(c *Config) { c.Participants, c.AgainstNoLog, c.Rows = Postgres, true, 1 }, "needs at least 100000 rows"},
-		{"no log at a rate", func(c *Config) { c.Participants, c.AgainstNoLog, c.Steps = Postgres, true, []Step{{Rate: 5}} }, "needs at most 128 clients"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			cfg := Defaults()

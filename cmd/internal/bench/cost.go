@@ -86,6 +86,5 @@ const (
 	leading       role = "leader"
 	following     role = "followers"
 	participating role = "participants"
-	asking        role = "clients"   // this process
-	idling        role = "bystander" // a bare Raft node while decree is being measured
+	asking        role = "clients" // this process
 )

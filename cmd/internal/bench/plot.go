@@ -83,15 +83,11 @@ type series struct {
 }
 
 func (p *picture) series() []series {
-	all := []series{
+	return []series{
 		{"p999", "p99.9", func(s Summary) Figure { return s.Latency.P999 }},
 		{"p99", "p99", func(s Summary) Figure { return s.Latency.P99 }},
 		{"p50", "p50", func(s Summary) Figure { return s.Latency.P50 }},
 	}
-	if len(p.steps) > 0 && p.steps[0].Summary.Bare != nil {
-		all = append(all, series{"bare", "bare raft p50", func(s Summary) Figure { return s.Bare.Latency.P50 }})
-	}
-	return all
 }
 
 // scale computes the ranges of the axes.

@@ -51,7 +51,7 @@ func TestPlot(t *testing.T) {
 	r.Setting.Participants = "<&>"
 	picture := r.Plot()
 	all := elements(t, picture)
-	const lines, steps = 4, 3 // p50, p99, p99.9 and bare Raft's p50
+	const lines, steps = 3, 3 // p50, p99 and p99.9
 	if len(all["polyline"]) != lines || len(all["circle"]) != lines*steps {
 		t.Errorf("%d lines and %d points", len(all["polyline"]), len(all["circle"]))
 	}
@@ -66,7 +66,7 @@ func TestPlot(t *testing.T) {
 			t.Errorf("a bar from %g is outside", y)
 		}
 	}
-	for _, want := range []string{">1,024<", "p99.9 45ms", "bare raft p50 7.5ms", "clients, closed loop", "&lt;&amp;&gt;", "prefers-color-scheme: dark"} {
+	for _, want := range []string{">1,024<", "p99.9 45ms", "clients, closed loop", "&lt;&amp;&gt;", "prefers-color-scheme: dark"} {
 		if !strings.Contains(string(picture), want) {
 			t.Errorf("%q is not in it", want)
 		}

@@ -26,9 +26,7 @@ func (c *cluster) profile(ctx context.Context, dir string, d time.Duration) erro
 	processes := c.supervisor.Processes()
 	errs := make(chan error, len(processes)+1)
 	for _, p := range processes {
-		if p.Profiles() != "" { // nodes of bare Raft serve none
-			fetching.Go(func() { errs <- fetchProfile(ctx, p.Profiles(), filepath.Join(dir, p.Name()+".pprof"), d) })
-		}
+		fetching.Go(func() { errs <- fetchProfile(ctx, p.Profiles(), filepath.Join(dir, p.Name()+".pprof"), d) })
 	}
 	fetching.Go(func() { errs <- profileOwn(ctx, filepath.Join(dir, own+".pprof"), d) })
 	fetching.Wait()

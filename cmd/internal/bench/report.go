@@ -19,12 +19,8 @@ type Report struct {
 	Steps []StepReport `json:"steps,omitempty"`
 	// Failovers has one result for each round of a failover run.
 	Failovers []Failover `json:"failovers,omitempty"`
-	// Stuck has one result for each round of a run with stuck transactions.
-	Stuck []Stuck `json:"stuck,omitempty"`
 	// Bursts are the rounds of a run in which contention starts and then stops.
 	Bursts []Burst `json:"bursts,omitempty"`
-	// History is the result of a history run.
-	History *History `json:"history,omitempty"`
 }
 
 // Setting records the run's configuration.
@@ -49,7 +45,6 @@ type Setting struct {
 	WarmupSeconds     float64 `json:"warmup_s"`
 	DurationSeconds   float64 `json:"duration_s"`
 	Rounds            int     `json:"rounds"`
-	Transactions      uint64  `json:"transactions,omitempty"` // of a history run, which has no duration
 }
 
 // StepReport holds the results for one load level.
@@ -59,20 +54,9 @@ type StepReport struct {
 	Summary Summary `json:"summary"`
 }
 
-// Round is one measurement of a load, and of bare Raft just before it.
+// Round is one measurement of a load.
 type Round struct {
-	Bare   *Bare     `json:"bare,omitempty"`
-	NoLog  *Measured `json:"no_log,omitempty"` // the hand-written client
-	Decree Measured  `json:"decree"`
-}
-
-// Bare holds the results for Raft alone, with the same number of callers in the leader's process.
-type Bare struct {
-	Callers    int     `json:"callers"`
-	EntryBytes int     `json:"entry_bytes"`
-	Throughput float64 `json:"entries_per_s"`
-	Failed     uint64  `json:"failed"`
-	Latency    Latency `json:"latency_us"`
+	Decree Measured `json:"decree"`
 }
 
 // Measured holds the results for one measured interval.
@@ -197,8 +181,6 @@ func (c *ByRole) add(part role, n float64) {
 		c.Participants += n
 	case asking:
 		c.Clients += n
-	case idling:
-		return
 	}
 	c.All += n
 }

@@ -48,17 +48,6 @@ type Summary struct {
 	Aborted    uint64        `json:"aborted"`
 	Failed     uint64        `json:"failed"`
 	Shed       uint64        `json:"shed"`
-
-	Bare  *BareSummary  `json:"bare,omitempty"`
-	NoLog *NoLogSummary `json:"no_log,omitempty"`
-}
-
-// NoLogSummary is the hand-written client over the same rounds.
-type NoLogSummary struct {
-	CommitRate Figure        `json:"commits_per_s"`
-	Latency    LatencyFigure `json:"latency_us"`
-	CPU        *ByRole       `json:"cpu_us_per_tx"`
-	RateRatio  Figure        `json:"rate_ratio"` // decree's commits per second over this client's
 }
 
 // LatencyFigure is a latency over rounds.
@@ -68,16 +57,6 @@ type LatencyFigure struct {
 	P99  Figure `json:"p99"`
 	P999 Figure `json:"p99.9"`
 	Max  Figure `json:"max"`
-}
-
-// BareSummary aggregates bare Raft's rounds and compares decree with them. Each ratio uses two
-// measurements from the same round, so that background load affects both.
-type BareSummary struct {
-	Throughput Figure        `json:"entries_per_s"`
-	Latency    LatencyFigure `json:"latency_us"`
-	EntryBytes int           `json:"entry_bytes"`
-	P50Ratio   Figure        `json:"p50_ratio"`  // decree's p50 over bare Raft's
-	RateRatio  Figure        `json:"rate_ratio"` // decree's tx/s over bare entries/s
 }
 
 func summarize(rounds []Round) Summary {
@@ -95,7 +74,7 @@ func summarize(rounds []Round) Summary {
 	}
 	s := Summary{
 		Throughput: of(func(m Measured) float64 { return m.Throughput }),
-		Latency:    latencies(rounds, func(r Round) Latency { return r.Decree.Latency }),
+		Latency:    latencies(rounds),
 		CommitRate: of(func(m Measured) float64 { return m.CommitRate }),
 		InOrder:    of(func(m Measured) float64 { return m.InOrder }),
 		Entries:    inStable(func(m Measured) float64 { return m.Log.Entries }),
@@ -112,12 +91,6 @@ func summarize(rounds []Round) Summary {
 	if costed := slices.DeleteFunc(slices.Clone(rounds), func(r Round) bool { return r.Decree.CPU == nil }); len(costed) > 0 {
 		s.CPU = byRole(costed, func(m Measured) *ByRole { return m.CPU })
 		s.Switches = byRole(costed, func(m Measured) *ByRole { return m.Switches })
-	}
-	if len(rounds) > 0 && rounds[0].Bare != nil {
-		s.Bare = summarizeBare(rounds)
-	}
-	if len(rounds) > 0 && rounds[0].NoLog != nil {
-		s.NoLog = summarizeNoLog(rounds)
 	}
 	s.AbortShare = ratio(float64(s.Aborted), float64(s.Committed+s.Aborted))
 	return s
@@ -137,33 +110,9 @@ func byRole(rounds []Round, of func(Measured) *ByRole) *ByRole {
 	}
 }
 
-func summarizeBare(rounds []Round) *BareSummary {
-	return &BareSummary{
-		Throughput: FigureOver(rounds, func(r Round) float64 { return r.Bare.Throughput }),
-		Latency:    latencies(rounds, func(r Round) Latency { return r.Bare.Latency }),
-		EntryBytes: rounds[0].Bare.EntryBytes,
-		P50Ratio: FigureOver(rounds, func(r Round) float64 {
-			return ratio(float64(r.Decree.Latency.P50), float64(r.Bare.Latency.P50))
-		}),
-		RateRatio: FigureOver(rounds, func(r Round) float64 { return ratio(r.Decree.Throughput, r.Bare.Throughput) }),
-	}
-}
-
-func summarizeNoLog(rounds []Round) *NoLogSummary {
-	var own []Round
-	for _, r := range rounds {
-		own = append(own, Round{Decree: *r.NoLog})
-	}
-	s := summarize(own)
-	return &NoLogSummary{
-		CommitRate: s.CommitRate, Latency: s.Latency, CPU: s.CPU,
-		RateRatio: FigureOver(rounds, func(r Round) float64 { return ratio(r.Decree.CommitRate, r.NoLog.CommitRate) }),
-	}
-}
-
-func latencies(rounds []Round, get func(Round) Latency) LatencyFigure {
+func latencies(rounds []Round) LatencyFigure {
 	of := func(value func(Latency) int64) Figure {
-		return FigureOver(rounds, func(r Round) float64 { return float64(value(get(r))) })
+		return FigureOver(rounds, func(r Round) float64 { return float64(value(r.Decree.Latency)) })
 	}
 	return LatencyFigure{
 		P50:  of(func(l Latency) int64 { return l.P50 }),

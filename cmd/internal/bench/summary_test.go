@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// These tests check medians, per-round ratios and the printed report.
+// These tests check medians and the printed report.
 
 func TestFigure(t *testing.T) {
 	for _, tt := range []struct {
@@ -30,7 +30,6 @@ func exampleRounds() []Round {
 	round := func(slow float64) Round {
 		us := func(n float64) int64 { return int64(n * slow) }
 		return Round{
-			Bare: &Bare{Callers: 64, EntryBytes: 400, Throughput: 9000 / slow, Latency: Latency{P50: us(5000), P99: us(9000)}},
 			Decree: Measured{
 				Throughput: 4500 / slow, Committed: 9000, Aborted: 10, Failed: 2, Fault: "cut",
 				Latency:  Latency{P50: us(10_000), P90: us(12_000), P99: us(20_000), P999: us(30_000), Max: us(40_000)},
@@ -50,10 +49,6 @@ func TestSummarize(t *testing.T) {
 	}
 	if s.Committed != 18_000 || s.Aborted != 20 || s.Failed != 4 {
 		t.Errorf("%d committed, %d aborted, %d failed", s.Committed, s.Aborted, s.Failed)
-	}
-	// The machine slowed both down: within a round the ratio is the same.
-	if s.Bare.P50Ratio != (Figure{2, 2, 2}) || s.Bare.RateRatio != (Figure{0.5, 0.5, 0.5}) {
-		t.Errorf("ratios %+v and %+v", s.Bare.P50Ratio, s.Bare.RateRatio)
 	}
 	if s.CPU == nil || *s.CPU != (ByRole{400, 200, 80, 80, 40}) {
 		t.Errorf("cpu %+v", s.CPU)
@@ -101,17 +96,14 @@ func TestWrite(t *testing.T) {
 			"p50 15ms (10ms to 20ms)",
 			"400 us per transaction: leader 200, followers 80, participants 80, clients 40",
 			"0.050 entries and 500 bytes per transaction; 4,000 bytes",
-			"p50 is 2.00 times the bare p50, and the rate is 0.50 of the bare rate",
 		}},
-		{"a ramp", exampleReport(Step{Clients: 1}, Step{Rate: 1500}), []string{"1 client ", "1,500/s ", "P50 RATIO", "2.00"}},
+		{"a ramp", exampleReport(Step{Clients: 1}, Step{Rate: 1500}), []string{"1 client ", "1,500/s ", "P99.9", "3,375"}},
 		{"failovers", &Report{Failovers: []Failover{
 			{Leader: "n1", NewLeader: "n2", RateBefore: 4000, FirstDecision: 0.9, LongestGap: 0.91, Recovered: 1.2},
 			{Leader: "n2", NewLeader: "n3", RateBefore: 4000, FirstDecision: 0.8, LongestGap: 0.8, Recovered: -1},
 		}}, []string{"n1 killed at 4,000 tx/s; first decision of n2 after 900ms", "never came back", "first decision 850ms (800ms to 900ms)"}},
 		{"a transfer", &Report{Failovers: []Failover{{Graceful: true, Leader: "n1", NewLeader: "n2", LongestGap: 0.02}}},
 			[]string{"n1 transferred leadership to n2", "longest time without one 20ms"}},
-		{"stuck transactions", &Report{Stuck: []Stuck{{Waiting: 10_000, HeapEach: 3000, ResidentEach: 3900}}},
-			[]string{"while 10,000 wait", "3,000 bytes of live heap and 3,900 resident"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			var b strings.Builder

@@ -65,12 +65,8 @@ func (r *Report) Write(w io.Writer) error {
 	t.row("machine", "%s", r.Machine)
 	t.row("load", "%s", r.Setting.describe())
 	switch {
-	case r.History != nil:
-		t.history(r.History)
 	case len(r.Failovers) > 0:
 		t.failovers(r.Failovers)
-	case len(r.Stuck) > 0:
-		t.stuck(r.Stuck)
 	case len(r.Bursts) > 0:
 		t.bursts(r.Bursts)
 	case r.Setting.Rows > 0:
@@ -126,11 +122,7 @@ func (s Setting) describe() string {
 	if s.Abort > 0 || s.ReadOnly > 0 {
 		fmt.Fprintf(&b, ", %.3g%% to abort, %.3g%% read-only", 100*s.Abort, 100*s.ReadOnly)
 	}
-	if s.Transactions > 0 {
-		fmt.Fprintf(&b, "; %s transactions", Thousands(float64(s.Transactions)))
-	} else {
-		fmt.Fprintf(&b, "; %.3gs after %.3gs", s.DurationSeconds, s.WarmupSeconds)
-	}
+	fmt.Fprintf(&b, "; %.3gs after %.3gs", s.DurationSeconds, s.WarmupSeconds)
 	if s.Rounds > 1 {
 		fmt.Fprintf(&b, ", medians of %d rounds (min to max)", s.Rounds)
 	}
@@ -170,11 +162,6 @@ func (t *sheet) step(s StepReport) {
 	if m.Entries.Median > 0 {
 		t.row("log", "%s entries and %s bytes per transaction; %s bytes to the leader's disk", m.Entries.show(digits), m.Bytes.show(Thousands), m.DiskBytes.show(Thousands))
 	}
-	if b := m.Bare; b != nil {
-		t.row("bare raft", "%s entries/s of %d bytes with the same number of callers", b.Throughput.show(Thousands), b.EntryBytes)
-		t.row("", "%s", b.Latency.describe())
-		t.row("ratio", "p50 is %s times the bare p50, and the rate is %s of the bare rate", b.P50Ratio.show(twoDigits), b.RateRatio.show(twoDigits))
-	}
 }
 
 func (l LatencyFigure) describe() string {
@@ -199,15 +186,10 @@ func (f Figure) known(format string) string {
 }
 
 func microsOf(us float64) string { return Micros(int64(us)) }
-func twoDigits(n float64) string { return fmt.Sprintf("%.2f", n) }
 
 // ramp shows a line for each load.
 func (t *sheet) ramp(steps []StepReport) {
 	header := []string{"\nSTEP", "TX/S", "P50", "P90", "P99", "P99.9", "MAX", "CPU US", "ENTRIES", "ABORTED", "FAILED", "SHED"}
-	against := len(steps) > 0 && steps[0].Summary.Bare != nil
-	if against {
-		header = append(header, "BARE/S", "BARE P50", "P50 RATIO")
-	}
 	fmt.Fprintln(t.table, strings.Join(header, "\t"))
 	for _, s := range steps {
 		m := s.Summary
@@ -219,9 +201,6 @@ func (t *sheet) ramp(steps []StepReport) {
 			s.Step.String(), Thousands(m.Throughput.Median), microsOf(m.Latency.P50.Median), microsOf(m.Latency.P90.Median),
 			microsOf(m.Latency.P99.Median), microsOf(m.Latency.P999.Median), microsOf(m.Latency.Max.Median),
 			cpu, m.Entries.known("%.3f"), fmt.Sprint(m.Aborted), fmt.Sprint(m.Failed), fmt.Sprint(m.Shed),
-		}
-		if against {
-			cells = append(cells, Thousands(m.Bare.Throughput.Median), microsOf(m.Bare.Latency.P50.Median), twoDigits(m.Bare.P50Ratio.Median))
 		}
 		fmt.Fprintln(t.table, strings.Join(cells, "\t"))
 	}
@@ -242,16 +221,6 @@ func (t *sheet) transfers(steps []StepReport) {
 		if c := m.CPU; c != nil {
 			t.row("  cpu", "%.0f us per transaction: leader %.0f, followers %.0f, databases %.0f, clients %.0f",
 				c.All, c.Leader, c.Followers, c.Participants, c.Clients)
-		}
-		if b := m.Bare; b != nil {
-			t.row("  bare raft", "%s entries/s, p50 %s", b.Throughput.show(Thousands), b.Latency.P50.show(microsOf))
-		}
-		if n := m.NoLog; n != nil {
-			t.row("  no log", "%s commits/s, of which decree reaches %s", n.CommitRate.show(Thousands), n.RateRatio.show(Percent))
-			t.row("", "%s", n.Latency.describe())
-			if c := n.CPU; c != nil {
-				t.row("", "%.0f us per transaction: databases %.0f, clients %.0f", c.Participants+c.Clients, c.Participants, c.Clients)
-			}
 		}
 	}
 }
@@ -301,16 +270,4 @@ func (f Failover) describe() string {
 		how = fmt.Sprintf("transferred leadership to %s at %s tx/s", f.NewLeader, Thousands(f.RateBefore))
 	}
 	return fmt.Sprintf("%s %s, longest time without one %s, %s; %d failed", f.Leader, how, seconds(f.LongestGap), back, f.Failed)
-}
-
-func (t *sheet) stuck(rounds []Stuck) {
-	for _, s := range rounds {
-		t.row("without", "%s tx/s  p50 %s  p99 %s", Thousands(s.Without.Throughput), Micros(s.Without.Latency.P50), Micros(s.Without.Latency.P99))
-		t.row("with", "%s tx/s  p50 %s  p99 %s  while %s wait", Thousands(s.With.Throughput), Micros(s.With.Latency.P50),
-			Micros(s.With.Latency.P99), Thousands(float64(s.Waiting)))
-		t.row("memory", "%s bytes of live heap and %s resident on the leader per waiting transaction", Thousands(s.HeapEach), Thousands(s.ResidentEach))
-	}
-	if len(rounds) > 1 {
-		t.row("medians", "ratio of p99 with and without stuck transactions: %s", FigureOver(rounds, func(s Stuck) float64 { return s.P99Ratio }).show(twoDigits))
-	}
 }

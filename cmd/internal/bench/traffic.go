@@ -61,15 +61,13 @@ func newTraffic(cfg Config, clients []submitter) *traffic {
 		t.payload = targetPayloads(cfg.Targets)
 	case cfg.Participants == KV:
 		t.payload = kvPayloads(cfg.Payload)
-	case cfg.History > 0: // the history must have results to store and to return
-		t.payload = trivialPayloads(cfg.Payload, trivial.VoteWithResult)
 	}
 	return t
 }
 
 // run runs the n-th transaction.
 func (t *traffic) run(ctx context.Context, n uint64) (answer, error) {
-	r, err := t.submit(ctx, t.client(n), n)
+	r, err := t.submit(ctx, n)
 	switch {
 	case err != nil:
 		return failed, err
@@ -82,14 +80,11 @@ func (t *traffic) run(ctx context.Context, n uint64) (answer, error) {
 	}
 }
 
-// client returns the client that sends the n-th transaction.
-func (t *traffic) client(n uint64) submitter { return t.clients[n%uint64(len(t.clients))] }
-
 // submit sends the n-th transaction and waits at most t.timeout for its result.
-func (t *traffic) submit(ctx context.Context, via submitter, n uint64) (client.Result, error) {
+func (t *traffic) submit(ctx context.Context, n uint64) (client.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, t.timeout)
 	defer cancel()
-	return via.Submit(ctx, t.transaction(n))
+	return t.clients[n%uint64(len(t.clients))].Submit(ctx, t.transaction(n))
 }
 
 // transaction returns the n-th transaction. Its branches use consecutive participants, and the
@@ -117,7 +112,7 @@ func (t *traffic) transaction(n uint64) client.Transaction {
 }
 
 // key returns the idempotency key of the n-th transaction. It looks like a random UUID, but
-// depends only on the seed and n, so a key can be sent again without having been stored.
+// depends only on the seed and n.
 func (t *traffic) key(n uint64) string {
 	var id uuid.UUID
 	high := scramble(t.seed + n)

@@ -116,7 +116,7 @@ var exemptCommands = map[string][]string{
 		"context put", "context show", "context use", "man", "snapshot inspect", "snapshot restore", "token create", "token show",
 	},
 	"it only prints text":                        {"help", "completion bash", "completion fish", "completion powershell", "completion zsh"},
-	"it is a server":                             {"server", "participant kv", "participant sim", "participant trivial", "bench bare"},
+	"it is a server":                             {"server", "participant kv", "participant sim", "participant trivial"},
 	"it starts its own cluster":                  {"dev"},
 	"it is about one node, whichever node leads": {"doctor", "log-level"},
 	"it calls a participant or Kubernetes":       {"participant test", "rollout"},

@@ -7,9 +7,7 @@ package trivial
 
 import (
 	"context"
-	"time"
 
-	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/participants"
 )
 
@@ -21,19 +19,11 @@ const (
 	VoteWithResult = 'a'
 )
 
-// Participant answers every call immediately, unless a delay is configured.
-type Participant struct {
-	// PrepareDelay is how long a prepare takes.
-	PrepareDelay time.Duration
-	// Silent leaves every call unanswered until its caller gives up.
-	Silent bool
-}
+// Participant answers every call immediately.
+type Participant struct{}
 
 // Prepare implements participants.Participant.
-func (p Participant) Prepare(ctx context.Context, b participants.Branch) (participants.Vote, error) {
-	if err := p.wait(ctx, p.PrepareDelay); err != nil {
-		return participants.Vote{}, err
-	}
+func (Participant) Prepare(_ context.Context, b participants.Branch) (participants.Vote, error) {
 	if len(b.Payload) > 0 {
 		switch b.Payload[0] {
 		case VoteNo:
@@ -50,30 +40,19 @@ func (p Participant) Prepare(ctx context.Context, b participants.Branch) (partic
 }
 
 // Commit implements participants.Participant.
-func (p Participant) Commit(ctx context.Context, _ participants.Branch) error { return p.wait(ctx, 0) }
+func (Participant) Commit(context.Context, participants.Branch) error { return nil }
 
 // Abort implements participants.Participant.
-func (p Participant) Abort(ctx context.Context, _ participants.Branch) error { return p.wait(ctx, 0) }
+func (Participant) Abort(context.Context, participants.Branch) error { return nil }
 
 // Recover implements participants.Participant. There is no state, so it lists nothing.
-func (p Participant) Recover(context.Context, string) ([]participants.Branch, error) {
+func (Participant) Recover(context.Context, string) ([]participants.Branch, error) {
 	return nil, nil
 }
 
 // Recovers implements participants.Participant. It returns true so that prepares overlap with
 // staging, as they do for a conforming participant.
-func (p Participant) Recovers() bool { return true }
+func (Participant) Recovers() bool { return true }
 
 // Close implements participants.Participant.
-func (p Participant) Close() error { return nil }
-
-func (p Participant) wait(ctx context.Context, d time.Duration) error {
-	if p.Silent {
-		<-ctx.Done()
-		return ctx.Err()
-	}
-	if d > 0 && !async.Sleep(ctx, d) {
-		return ctx.Err()
-	}
-	return nil
-}
+func (Participant) Close() error { return nil }

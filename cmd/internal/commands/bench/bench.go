@@ -1,4 +1,4 @@
-// Package bench has the command "decree bench", and the hidden commands for the processes that it starts.
+// Package bench has the command "decree bench", and the hidden command for the participants that it starts.
 package bench
 
 import (
@@ -33,8 +33,6 @@ match the commits at the end and nothing is left prepared.
 
 --hot-for moves all transfers to one row per database after the warm-up, and then back for
 --duration. It reports how soon commits resume and how soon prepares are parallel again.
---against-no-log makes the same transfers before each round with a hand-written client that
-keeps no log and cannot recover from a crash.
 
 By default the load is a closed loop: each client starts a transaction when its previous one
 returns. --rate makes it an open loop: transactions start on a schedule, and latency is
@@ -42,29 +40,17 @@ measured from the scheduled time, so that stalls are fully counted. Transactions
 --in-flight limit are dropped and counted.
 
 Every decision is synced to disk on a majority of nodes before it is returned. Use --dir to
-put the data on a real disk. If /tmp is in memory, fsync is free and the results mislead.
-
---against-raft measures three processes that run only Raft, with the same settings and disk,
-before each round. The ratio shows decree's overhead.
-
---history runs that many transactions, each with an idempotency key, instead of running
-for --duration. After each tenth it prints the throughput and each node's memory and disk
-use. It then sends 10,000 of the keys again, restarts a follower twice and adds a node
-under load, and checks the keys again with the new node as leader. The command fails if a
-key does not return its first response or a client sees an error. A missed speed or memory
-goal is only printed.`
+put the data on a real disk. If /tmp is in memory, fsync is free and the results mislead.`
 
 const benchExamples = `  decree bench
-  decree bench --participants postgres --ramp 1,64 --against-no-log
+  decree bench --participants postgres --ramp 1,64
   decree bench --participants postgres+mariadb --rows 1 --clients 8
   decree bench --participants postgres --hot-for 3s
   decree bench --clients 256 --duration 30s --wait delivery
-  decree bench --ramp 1,16,64,256 --against-raft --rounds 5 --plot ramp.svg
+  decree bench --ramp 1,16,64,256 --rounds 5 --plot ramp.svg
   decree bench --rate 3000 --abort 5% --read-only 10%
   decree bench --kill-leader-at 5s --duration 15s --rounds 5
   decree bench --groups 3 --clients 1024
-  decree bench --stuck 10000 --rate 2000
-  decree bench --history 10000000 --abort 1% --dir /var/tmp/bench
   decree bench --endpoints 10.0.0.1:7101,10.0.0.2:7101 --participant bank-a='{"ops": [{"op": "add", "key": "k{n}", "amount": 1}]}'`
 
 // benchFlags holds the flags of "decree bench".
@@ -104,7 +90,6 @@ func NewCommand(env *cli.Env) *cobra.Command {
 		},
 	}
 	f.register(cmd)
-	cmd.AddCommand(serveBareCommand(env))
 	return cmd
 }
 
@@ -121,8 +106,6 @@ func (f *benchFlags) register(cmd *cobra.Command) {
 	flags.DurationVar(&c.Duration, "duration", c.Duration, "measure for this `time`")
 	flags.DurationVar(&c.Warmup, "warmup", c.Warmup, "warm-up `time` before the measurement starts")
 	flags.IntVar(&c.Rounds, "rounds", c.Rounds, "number of `rounds` to measure; the report shows medians")
-	flags.BoolVar(&c.AgainstRaft, "against-raft", false, "measure Raft alone before each round, with the same number of callers")
-	flags.IntVar(&c.EntryBytes, "entry-bytes", 0, "size of a Raft-only entry in `bytes` (default: the size of a transaction in the log)")
 	flags.IntVar(&c.Branches, "branches", c.Branches, "`number` of branches per transaction")
 	flags.IntVar(&c.Payload, "payload", c.Payload, "payload size of each branch in `bytes`")
 	flags.Var(&f.wait, "wait", "clients wait for the decision, or for delivery to every branch")
@@ -137,7 +120,6 @@ func (f *benchFlags) register(cmd *cobra.Command) {
 	flags.IntVar(&c.Rows, "rows", c.Rows, "the `number` of rows in each database; fewer rows mean more contention")
 	flags.Float64Var(&c.Zipf, "zipf", 0, "choose rows by a Zipf distribution with this `exponent`, such as 0.99 (default: uniformly)")
 	flags.DurationVar(&c.HotFor, "hot-for", 0, "move all transfers to one row per database for this `time`, and report how decree adapts")
-	flags.BoolVar(&c.AgainstNoLog, "against-no-log", false, "measure a hand-written database client that keeps no log before each round")
 	flags.IntVar(&c.ParticipantsCount, "participants-count", c.ParticipantsCount, "the `number` of participants, in two processes")
 	flags.StringVar(&c.LogStore, "log-store", "", "the nodes' log `store`, as decree server --log-store takes it")
 	flags.StringVar(&c.Binary, "binary", "", "run nodes and participants from this `file`, to compare versions (default: this program)")
@@ -148,8 +130,6 @@ func (f *benchFlags) register(cmd *cobra.Command) {
 	flags.StringArrayVar(&f.targets, "participant", nil, "a participant of that cluster and its payload, as `name=payload`; {n} is replaced by the transaction's number")
 	flags.DurationVar(&c.KillLeaderAt, "kill-leader-at", 0, "kill -9 the leader at this `time` into the measurement, and report when decisions resume")
 	flags.DurationVar(&c.TransferLeaderAt, "transfer-leader-at", 0, "transfer leadership at this `time` into the measurement")
-	flags.IntVar(&c.Stuck, "stuck", 0, "measure again while this `number` of transactions wait at participants that do not answer")
-	flags.Uint64Var(&c.History, "history", 0, "run this `number` of keyed transactions, and measure memory, disk, restarts and a join")
 	flags.StringVar(&c.Profile, "profile", "", "write CPU profiles of all processes to this `directory`")
 	flags.StringVar(&f.plot, "plot", "", "plot each step's latency and throughput in this SVG `file`")
 	flags.StringVar(&c.Dir, "dir", "", "keep the nodes' data and logs under this `directory` (default: a temporary one, removed afterwards)")
@@ -162,7 +142,6 @@ func (f *benchFlags) config() (benchmark.Config, error) {
 	if cfg.Databases() && !f.given("wait") {
 		cfg.Wait = client.WaitDelivery // the SDK's default: a transfer is visible when its client gets the answer
 	}
-	cfg.Keys = cfg.Keys || cfg.History > 0
 	var errs []error
 	var err error
 	if cfg.Steps, err = f.steps(); err != nil {
@@ -183,9 +162,6 @@ func (f *benchFlags) config() (benchmark.Config, error) {
 	}
 	if len(cfg.Targets) > 0 && !f.given("branches") {
 		cfg.Branches = len(cfg.Targets)
-	}
-	if cfg.History > 0 && (f.plot != "" || f.given("duration") || f.given("warmup")) {
-		errs = append(errs, errors.New("--history cannot be combined with --duration, --warmup or --plot"))
 	}
 	return cfg, errors.Join(append(errs, cfg.Validate())...)
 }
@@ -249,8 +225,7 @@ func bench(ctx context.Context, env *cli.Env, cfg benchmark.Config, plot string)
 	}
 	cfg.Out, cfg.OnLoad = env.ProgressWriter(), env.MarkChanged
 	report, err := benchmark.Run(ctx, cfg)
-	// A history run takes long, so its figures are printed even if it fails.
-	if err != nil && (report == nil || report.History == nil) {
+	if err != nil {
 		return err
 	}
 	if plot != "" {
@@ -260,7 +235,7 @@ func bench(ctx context.Context, env *cli.Env, cfg benchmark.Config, plot string)
 	}
 	if env.Out.IsJSON() {
 		env.Out.Object(report)
-		return err
+		return nil
 	}
-	return errors.Join(err, report.Write(env.Out.Writer))
+	return report.Write(env.Out.Writer)
 }

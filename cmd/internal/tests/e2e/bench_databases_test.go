@@ -36,15 +36,12 @@ func TestBenchTransfersBetweenDatabases(t *testing.T) {
 	fullOnly(t)
 	var r benchmark.Report
 	extendUntil(t, time.Second, func(window time.Duration) bool {
-		r = runDatabaseBench(t, "--participants", "postgres+mariadb", "--clients", "4", "--keys", "--against-no-log", "--warmup", "200ms", "--duration", window.String())
-		round, enough := r.Steps[0].Rounds[0], true
-		for name, m := range map[string]benchmark.Measured{"decree": round.Decree, "no log": *round.NoLog} {
-			if m.Failed > 0 {
-				t.Fatalf("%s: %+v", name, m)
-			}
-			enough = enough && m.Committed > 0 && m.CPU.Participants > 0
+		r = runDatabaseBench(t, "--participants", "postgres+mariadb", "--clients", "4", "--keys", "--warmup", "200ms", "--duration", window.String())
+		m := r.Steps[0].Rounds[0].Decree
+		if m.Failed > 0 {
+			t.Fatalf("%+v", m)
 		}
-		return enough
+		return m.Committed > 0 && m.CPU.Participants > 0
 	})
 	if r.Setting.Wait != "delivery" {
 		t.Errorf("clients wait for the %s, want the delivery", r.Setting.Wait)

@@ -64,12 +64,11 @@ func TestBench(t *testing.T) {
 	})
 }
 
-// TestBenchAgainstRaft holds that both are measured in every round, by the same number of
-// callers, and that the mix has what was asked for.
-func TestBenchAgainstRaft(t *testing.T) {
+// TestBenchRamp checks that every step and round is measured, and that the mix has what was asked for.
+func TestBenchRamp(t *testing.T) {
 	fullOnly(t)
 	extendUntil(t, time.Second, func(window time.Duration) bool {
-		r := runBench(t, "--ramp", "1,8", "--against-raft", "--rounds", "2", "--abort", "20%", "--read-only", "20%",
+		r := runBench(t, "--ramp", "1,8", "--rounds", "2", "--abort", "20%", "--read-only", "20%",
 			"--participants", "kv", "--wait", "delivery", "--warmup", "0s", "--duration", window.String())
 		if len(r.Steps) != 2 || len(r.Steps[1].Rounds) != 2 {
 			t.Fatalf("%d steps", len(r.Steps))
@@ -78,11 +77,11 @@ func TestBenchAgainstRaft(t *testing.T) {
 		enough := all.Aborted > 0 && all.Committed > all.Aborted
 		for _, step := range r.Steps {
 			for _, round := range step.Rounds {
-				b, d := round.Bare, round.Decree
-				if b.Callers != step.Clients || b.Failed != 0 || d.Failed != 0 {
-					t.Fatalf("%s: bare Raft %+v; decree had %d failures (%s)", step.Step, *b, d.Failed, d.Fault)
+				d := round.Decree
+				if d.Failed != 0 {
+					t.Fatalf("%s: %d transactions failed (%s)", step.Step, d.Failed, d.Fault)
 				}
-				enough = enough && d.Committed > 0 && b.Throughput > 0 && b.EntryBytes >= 100
+				enough = enough && d.Committed > 0
 			}
 		}
 		return enough
@@ -113,43 +112,6 @@ func TestBenchFailover(t *testing.T) {
 		t.Logf("%+v", f)
 		return f.Leader != f.NewLeader && f.RateBefore > 0 && f.FirstDecision > 0 && f.LongestGap > 0
 	})
-}
-
-// TestBenchStuck holds that transactions do wait while the others are measured.
-func TestBenchStuck(t *testing.T) {
-	fullOnly(t)
-	extendUntil(t, 500*time.Millisecond, func(window time.Duration) bool {
-		s := runBench(t, "--rate", "100", "--warmup", "0s", "--duration", window.String(), "--stuck", "100").Stuck[0]
-		if s.With.Failed != 0 {
-			t.Fatalf("%d transactions failed (%s)", s.With.Failed, s.With.Fault)
-		}
-		t.Logf("%d transactions wait, and %d committed meanwhile", s.Waiting, s.With.Committed)
-		return s.Waiting >= 90 && s.With.Committed > 0
-	})
-}
-
-func TestBenchHistoryRunsEveryPhase(t *testing.T) {
-	fullOnly(t)
-	const transactions = 2000
-	h := runBench(t, "--history", fmt.Sprint(transactions), "--clients", "8", "--abort", "10%").History
-	if len(h.Tenths) != 10 || len(h.Replays) != 2 || len(h.Restarts) != 2 || h.Join == nil {
-		t.Fatalf("a phase is missing from %+v", h)
-	}
-	last := h.Tenths[9]
-	if last.Transactions != transactions || len(last.Nodes) != 3 {
-		t.Errorf("the last tenth is %+v", last)
-	}
-	for _, n := range last.Nodes {
-		if n.MemoryBytes <= 0 || n.PeakMemoryBytes < n.MemoryBytes || n.DataBytes <= n.HistoryBytes {
-			t.Errorf("implausible usage: %+v", n)
-		}
-	}
-	if h.Replays[0].Same != transactions || h.Replays[1].Same != transactions || h.Replays[1].Leader != h.Join.Node {
-		t.Errorf("replays %+v, want all keys to match, the second time at %s", h.Replays, h.Join.Node)
-	}
-	if n := h.Replays[1].WithResults; n == 0 || n == transactions {
-		t.Errorf("%d responses had results, want the commits but not the aborts", n)
-	}
 }
 
 // TestBenchOfAnExistingCluster measures a cluster that runs already.
