@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -20,18 +19,13 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-var (
-	apiBinary  = flag.String("binary", "../../../bin/decree", "the program that the benchmarks measure")
-	apiProfile = flag.Duration("leader-profile", 0, "write a CPU profile of this length to leader.pprof during BenchmarkLeaderCPU, or to bin/LOAD.pprof during BenchmarkBatches")
-)
+var apiProfile = flag.Duration("leader-profile", 0, "write a CPU profile of this length to leader.pprof during BenchmarkLeaderCPU, or to bin/LOAD.pprof during a comparison")
 
 // BenchmarkLeaderCPU reports the CPU time that the leader of three real nodes spends on a transaction
 // with two trivial branches, over gRPC and over HTTP/1.1. A block is a begin and a commit call.
 //
 // Two rows show what no tuning of the gateway can remove. healthz is an HTTP request that does nothing.
 // submit-floor is such a request followed by a submission on the stream.
-//
-//	make build && go test ./cmd/internal/bench -run '^$' -bench LeaderCPU -benchtime 5s
 func BenchmarkLeaderCPU(b *testing.B) {
 	for _, clients := range []int{1, 8, 64} {
 		for _, way := range []struct {
@@ -62,10 +56,7 @@ type apiLoad struct {
 
 func startAPILoad(b *testing.B) *apiLoad {
 	cfg := Defaults()
-	var err error
-	if cfg.Binary, err = filepath.Abs(*apiBinary); err != nil {
-		b.Fatal(err)
-	}
+	cfg.Binary = thisBuild(b).path
 	c, err := startCluster(b.Context(), cfg)
 	b.Cleanup(func() { c.close() })
 	if err != nil {

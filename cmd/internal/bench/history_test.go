@@ -22,9 +22,7 @@ import (
 func BenchmarkHistory(b *testing.B) {
 	const clients, sampleEvery = 256, 4096 // Memory is sampled a few times a second.
 	ctx, cfg := b.Context(), Defaults()
-	binary, err := filepath.Abs(*apiBinary)
-	mustSucceed(b, err)
-	cfg.Binary, cfg.Keys, cfg.Abort = binary, true, 0.00001
+	cfg.Binary, cfg.Keys, cfg.Abort = thisBuild(b).path, true, 0.00001
 	c, err := startCluster(ctx, cfg)
 	b.Cleanup(func() { c.close() })
 	mustSucceed(b, err)

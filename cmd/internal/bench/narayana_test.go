@@ -52,7 +52,7 @@ func BenchmarkNarayana(b *testing.B) {
 		{transferServers{engine: databases.Postgres, delay: 5 * time.Millisecond}, loads()},
 	} {
 		b.Run(fmt.Sprint(setup.engine, "-", setup.delay), func(b *testing.B) {
-			w := startTransferWorld(b, setup.transferServers, *apiBinary)
+			w := startTransferWorld(b, setup.transferServers, thisBuild(b).path)
 			decree, narayana := w.decreeSide("decree", true), w.startNarayana()
 			w.links.SetDelay(setup.delay)
 			for _, l := range setup.loads {
@@ -80,9 +80,8 @@ func (l transferLoad) againstNarayana(decree *side, narayana func(clients int) *
 	for _, clients := range l.narayana {
 		sides = append(sides, narayana(clients))
 	}
-	decree.turns = nil
-	decree.world.measure(decree, batchWarmUp)
-	alternate(*batchRounds, sides)
+	decree.world.measure(decree, warmUp)
+	alternate(sides)
 	best := slices.MaxFunc(sides[1:], func(a, b *side) int { return cmp.Compare(a.rate().Median, b.rate().Median) })
 	if testing.Verbose() {
 		l.report([]*side{decree, best})
@@ -132,7 +131,7 @@ exec java -cp "$(cat classpath)" -Dorg.jboss.logging.provider=jdk -DCoordinatorE
 		return all
 	}
 	for w.commits[database] < jvmWarmUp {
-		w.commits[database] += len(run(64, defaultRows, batchWarmUp))
+		w.commits[database] += len(run(64, defaultRows, warmUp))
 	}
 	return func(clients int) *side {
 		return &side{

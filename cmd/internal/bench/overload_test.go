@@ -3,29 +3,17 @@ package bench
 import (
 	"cmp"
 	"context"
-	"flag"
 	"fmt"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/releases"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/transport/client"
-)
-
-const repositoryRoot = "../../.."
-
-var (
-	overloadBaseline = flag.String("baseline", "0.4.0", "the release, or the absolute path of the program, that BenchmarkOverload compares with")
-	overloadPlot     = flag.String("plot", repositoryRoot+"/bin/overload.svg", "the file for BenchmarkOverload's plot")
 )
 
 const (
@@ -38,13 +26,14 @@ const (
 
 // comparison measures two programs. In its arrays, this version comes first and the baseline second.
 type comparison struct {
-	names, binaries [2]string
-	capacities      map[string]float64 // by participant
+	builds     [2]build
+	capacities map[string]float64 // by participant
 }
 
 // BenchmarkOverload offers load at fixed arrival rates, and prints each figure next to its goal. A missed goal is
-// not an error. Each scenario starts new clusters of this version and of the baseline, which by default has no
-// admission control. The capacity is the rate that 14 clients reach on the baseline when each waits for its response.
+// not an error. Each scenario starts new clusters of this version and of the baseline that -against names. The
+// manual's baseline is 0.4.0, which has no admission control. The capacity is the rate that 14 clients reach on the
+// baseline when each waits for its response.
 // Bystanders are ten transactions a second on another database of the same server.
 //
 //   - Curve: An order holds one of seven connections for 250 ms. Orders arrive for 20 seconds with a timeout of
@@ -58,14 +47,10 @@ type comparison struct {
 //   - Backlog: A service that handles 20 requests a second comes back to 600 committed notifications. The count
 //     ends when they are delivered, or after 50 seconds.
 func BenchmarkOverload(b *testing.B) {
-	binary, err := filepath.Abs(*apiBinary)
-	mustSucceed(b, err)
-	baseline := *overloadBaseline
-	if !filepath.IsAbs(baseline) {
-		baseline = releases.Build(b, repositoryRoot, baseline, b.TempDir(), "")
+	c := comparison{bothBuilds(b), map[string]float64{}}
+	for _, multiple := range []float64{0.5, 1, 2, 5, 10} {
+		b.Run(fmt.Sprintf("Curve/%gx", multiple), func(b *testing.B) { c.commitsAt(b, multiple, slowOrder) })
 	}
-	c := comparison{[2]string{"this version", filepath.Base(*overloadBaseline)}, [2]string{binary, baseline}, map[string]float64{}}
-	b.Run("Curve", c.curve)
 	b.Run("HotRow", func(b *testing.B) { c.commitsAt(b, 2, hotOrder) })
 	b.Run("HungService", c.hungService)
 	b.Run("Recovery", c.recovery)
@@ -73,7 +58,7 @@ func BenchmarkOverload(b *testing.B) {
 }
 
 func (c comparison) startShops(b *testing.B) [2]*shop {
-	return [2]*shop{startShop(b, c.binaries[0]), startShop(b, c.binaries[1])}
+	return [2]*shop{startShop(b, c.builds[0].path), startShop(b, c.builds[1].path)}
 }
 
 // sideBySide measures both programs at once, which suits scenarios that mostly wait, and logs the results.
@@ -85,7 +70,7 @@ func (c comparison) sideBySide(b *testing.B, measure func(i int) string) {
 	}
 	running.Wait()
 	for i, text := range results {
-		b.Logf("%-12s  %s", c.names[i], text)
+		b.Logf("%-12s  %s", c.builds[i].name, text)
 	}
 	b.ReportMetric(0, "ns/op")
 }
@@ -104,8 +89,8 @@ func (c comparison) capacity(shops [2]*shop, order client.Branch) float64 {
 	return c.capacities[name]
 }
 
-// commitsAt offers a multiple of the capacity to new clusters, and returns their commit rates in the second half.
-func (c comparison) commitsAt(b *testing.B, multiple float64, order client.Branch) (rates [2]float64) {
+// commitsAt offers a multiple of the capacity to new clusters, and logs their commit rates in the second half.
+func (c comparison) commitsAt(b *testing.B, multiple float64, order client.Branch) {
 	shops := c.startShops(b)
 	capacity := c.capacity(shops, order)
 	b.Logf("%.1f orders/s offered to a capacity of %.1f/s (goal above the capacity: at least 80%% of it)", multiple*capacity, capacity)
@@ -113,21 +98,9 @@ func (c comparison) commitsAt(b *testing.B, multiple float64, order client.Branc
 		responses := shops[i].startOverload(multiple*capacity, overloadTimeout, order)
 		bystanders := shops[i].runBystanders(overloadTimeout)
 		orders := <-responses
-		rates[i] = commitRate(orders, overloadTime/2, overloadTime)
-		return fmt.Sprintf("%.1f commits/s, %.0f%% of the capacity; %s; %s", rates[i], 100*rates[i]/capacity, describeResponses(orders), bystanders)
+		rate := commitRate(orders, overloadTime/2, overloadTime)
+		return fmt.Sprintf("%.1f commits/s, %.0f%% of the capacity; %s; %s", rate, 100*rate/capacity, describeResponses(orders), bystanders)
 	})
-	return rates
-}
-
-func (c comparison) curve(b *testing.B) {
-	multiples := []float64{0.5, 1, 2, 5, 10}
-	var rates [][2]float64
-	for _, m := range multiples {
-		b.Run(fmt.Sprintf("%gx", m), func(b *testing.B) { rates = append(rates, c.commitsAt(b, m, slowOrder)) })
-	}
-	if len(rates) == len(multiples) {
-		mustSucceed(b, os.WriteFile(*overloadPlot, c.plot(multiples, rates), 0o644))
-	}
 }
 
 // hungService sends enough orders that those which wait for the service could fill the server's slots several times.
@@ -220,44 +193,4 @@ func (c comparison) backlog(b *testing.B) {
 		return fmt.Sprintf("%.2f requests for each delivery (goal: at most 1.2); %d requests, and %d of %d delivered after %.0f s",
 			float64(sent)/float64(delivered), sent, delivered, notifications, time.Since(began).Seconds())
 	})
-}
-
-// plot draws both programs' commit rates against the offered load.
-func (c comparison) plot(multiples []float64, rates [][2]float64) []byte {
-	const top, bottom, height = latencyTop, latencyEnd, latencyEnd + 64
-	capacity := c.capacities[slowOrder.Participant()]
-	most := niceCeiling(1.2 * capacity)
-	x := func(multiple float64) float64 {
-		return plotLeft + multiple/multiples[len(multiples)-1]*(plotRight-plotLeft)
-	}
-	y := func(rate float64) float64 { return bottom - rate/most*(bottom-top) }
-	p := &picture{}
-	p.begin("Commits against offered load", height)
-	p.text("quiet", 24, 52, fmt.Sprintf("Three nodes and a PostgreSQL database with a capacity of %.1f orders a second. Clients do not retry.", capacity))
-	p.text("quiet", 24, top-12, "Commits a second")
-	for rate := 0.0; rate <= most; rate += most / 4 {
-		p.put(`<line class="grid" x1="%d" x2="%d" y1="%.1f" y2="%.1[3]f"/>`, plotLeft, plotRight, y(rate))
-		p.text("quiet end", plotLeft-8, y(rate)+4, fmt.Sprint(rate))
-	}
-	for _, m := range multiples {
-		p.text("quiet middle", x(m), bottom+20, fmt.Sprintf("%g×", m))
-	}
-	p.text("quiet middle", (plotLeft+plotRight)/2, bottom+44, "Offered load, as a multiple of the capacity")
-	p.put(`<line class="bare" x1="%d" x2="%d" y1="%.1f" y2="%.1[3]f"/>`, plotLeft, plotRight, y(capacity))
-	labels := []label{{"bare", "capacity", y(capacity)}}
-	for _, i := range []int{1, 0} { // This version is drawn on top.
-		class := []string{"p50", "p99"}[i]
-		var points []string
-		for n, m := range multiples {
-			points = append(points, fmt.Sprintf("%.1f,%.1f", x(m), y(rates[n][i])))
-			p.put(`<circle class="dot %s" cx="%.1f" cy="%.1f" r="3.2"/>`, class, x(m), y(rates[n][i]))
-		}
-		p.put(`<polyline class="line %s" points="%s"/>`, class, strings.Join(points, " "))
-		labels = append(labels, label{class, c.names[i], y(rates[len(rates)-1][i])})
-	}
-	for _, l := range apart(labels) {
-		p.text(l.class, plotRight+12, l.y+4, l.text)
-	}
-	p.put(`</svg>`)
-	return p.out.Bytes()
 }

@@ -31,15 +31,15 @@ const plotStyle = `
   text { fill: #1c2128; font: 13px system-ui, sans-serif } .title { font-size: 16px; font-weight: 600 }
   .quiet { fill: #5b6470; font-size: 12px } .end { text-anchor: end } .middle { text-anchor: middle }
   .line { fill: none; stroke-width: 2.2; stroke-linejoin: round } .spread { stroke-width: 1.4 }
-  .p50 { stroke: #1f66d0 } .p99 { stroke: #b85a00 } .p999 { stroke: #a3246f } .bare { stroke: #6b7480; stroke-dasharray: 5 4 }
+  .p50 { stroke: #1f66d0 } .p99 { stroke: #b85a00 } .p999 { stroke: #a3246f }
   .dot.p50, text.p50 { fill: #1f66d0 } .dot.p99, text.p99 { fill: #b85a00 } .dot.p999, text.p999 { fill: #a3246f }
-  .dot.bare, text.bare { fill: #5b6470 } text.p50, text.p99, text.p999, text.bare { stroke: none } .bar { fill: #7fa9e8 }
+  text.p50, text.p99, text.p999 { stroke: none } .bar { fill: #7fa9e8 }
   @media (prefers-color-scheme: dark) {
     .ground { fill: #14181e } .frame { stroke: #3b434e } .grid { stroke: #272d36 }
     text { fill: #e3e7ec } .quiet { fill: #9aa4b1 }
-    .p50 { stroke: #74abff } .p99 { stroke: #ffa24d } .p999 { stroke: #f583c2 } .bare { stroke: #98a2ae }
+    .p50 { stroke: #74abff } .p99 { stroke: #ffa24d } .p999 { stroke: #f583c2 }
     .dot.p50, text.p50 { fill: #74abff } .dot.p99, text.p99 { fill: #ffa24d } .dot.p999, text.p999 { fill: #f583c2 }
-    .dot.bare, text.bare { fill: #9aa4b1 } .bar { fill: #3b68a8 }
+    .bar { fill: #3b68a8 }
   }
 `
 
@@ -48,7 +48,11 @@ const plotStyle = `
 func (r *Report) Plot() []byte {
 	p := &picture{steps: r.Steps}
 	p.scale()
-	p.begin("decree: latency and rate by load", plotHeight)
+	const title = "decree: latency and rate by load"
+	p.put(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" role="img" aria-label="%s">`, plotWidth, plotHeight, title)
+	p.put(`<style>%s</style>`, plotStyle)
+	p.put(`<rect class="ground" width="%d" height="%d"/>`, plotWidth, plotHeight)
+	p.text("title", 24, 32, title)
 	what, how, _ := strings.Cut(r.Setting.describe(), "; ")
 	p.text("quiet", 24, 52, what)
 	p.text("quiet", 24, 70, "measured for "+how)
@@ -66,14 +70,6 @@ type picture struct {
 
 	low, high float64 // of the latencies shown, in microseconds
 	most      float64 // of the rates
-}
-
-// begin writes the start of the document, with its background and title.
-func (p *picture) begin(title string, height int) {
-	p.put(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" role="img" aria-label="%s">`, plotWidth, height, title)
-	p.put(`<style>%s</style>`, plotStyle)
-	p.put(`<rect class="ground" width="%d" height="%d"/>`, plotWidth, height)
-	p.text("title", 24, 32, title)
 }
 
 // series is one line of the latencies.

@@ -10,7 +10,6 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -37,6 +36,20 @@ var (
 	errOverdraft  = errors.New("rejected as intended")
 	questionMarks = strings.NewReplacer("$1", "?", "$2", "?")
 )
+
+// transferLoad is a closed loop of transfers between two servers.
+type transferLoad struct {
+	name, goal    string
+	clients, rows int
+	rejected      float64       // the share of transfers that would overdraw their account
+	condition     string        // is added to the WHERE clause of both statements
+	outside       string        // SQL that another session repeats in the payer's database
+	sessions      int           // how many sessions do so, if more than one
+	block         time.Duration // if set, each transfer is a block that pauses this long before it commits
+	bystander     bool          // one more client uses other rows, and the latencies are its own
+	inline        bool          // the statement is in the request instead of the catalogue
+	narayana      []int         // the numbers of clients with which Narayana runs, if not just clients
+}
 
 // transferServers describes a transferWorld.
 type transferServers struct {
@@ -74,13 +87,12 @@ func startTransferWorld(b *testing.B, servers transferServers, binary string) *t
 		}[w.engine]})
 		w.addresses[i], _ = route("", address)
 	}
-	binary, err := filepath.Abs(binary)
-	mustSucceed(b, err)
 	w.shop = shop{Cluster: startDefaultNodes(b, binary, route), b: b}
 	config := w.ClientConfig(client.Security{})
 	for i, endpoint := range config.Endpoints {
 		config.Endpoints[i], _ = route("", endpoint)
 	}
+	var err error
 	w.submitter, err = client.New(config)
 	mustSucceed(b, err)
 	w.OnClose(w.submitter.Close)
