@@ -143,7 +143,7 @@ var importRules = []importRule{
 	{"cmd/internal/testcerts", "transport/certs transport/client"},
 	{"cmd/internal/localcluster", "transport/client transport/api/... participants/loopback/ports participants/participanttest/poll cmd/internal/testcerts"},
 	{"cmd/internal/sqlaccounts", "transport/api/... participants/marker participants/statements participants/participanttest/databases cmd/internal/localcluster"},
-	{"cmd/internal/bench", "transport/client transport/api/... participants/loopback/ports participants/participanttest/databases cmd/internal/bench/* cmd/internal/localcluster cmd/internal/sqlaccounts cmd/internal/testcerts"},
+	{"cmd/internal/bench", "transport/client transport/api/... participants/participanttest/databases cmd/internal/bench/* cmd/internal/localcluster cmd/internal/sqlaccounts cmd/internal/testcerts"},
 	{"cmd/internal/bench/trivial", "participants"},
 	{"cmd/internal/harness/testcluster", "transport/client transport/api/... cmd/internal/localcluster"},
 	{"cmd/internal/harness/clitest", "participants/loopback/ports"},
@@ -327,23 +327,37 @@ func TestSDKsAreLight(t *testing.T) {
 	}
 }
 
-// The server must not reach test machinery through any chain of imports, with or without failpoints.
+// The server may link a test package only for a documented command, with or without failpoints.
 func TestServerHasNoTestMachinery(t *testing.T) {
 	needed := []string{
+		"cmd/internal/localcluster",              // the nodes of "decree bench"
+		"cmd/internal/testcerts",                 // the certificates of "decree dev --tls"
 		"participants/participanttest",           // the checks of "decree participant test"
 		"participants/participanttest/databases", // the servers of "decree bench --participants postgres"
-		"participants/participanttest/poll",      // both commands wait with it
+		"participants/participanttest/poll",      // "decree bench" and "decree participant test" wait with it
 	}
+	// The conformance suite's public API takes a *testing.T. Raft and Pebble import testing too.
+	const usesTesting = "participants/participanttest"
 	for _, tags := range []string{"", "failpoints"} {
-		out, err := exec.Command("go", "list", "-deps", "-tags="+tags, ".").CombinedOutput()
+		out, err := exec.Command("go", "list", "-deps", "-tags="+tags, "-f", `{{.ImportPath}} {{join .Imports " "}}`, ".").CombinedOutput()
 		if err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
 		var linked []string
-		for _, p := range strings.Fields(string(out)) {
+		for line := range strings.Lines(string(out)) {
+			p, imports, _ := strings.Cut(line, " ")
 			ours, isOurs := strings.CutPrefix(p, module+"/")
-			if isOurs && (isTestMachinery(ours) || ours == "coordinator/sim" || ours == "coordinator/linearizability") {
+			if !isOurs {
+				continue
+			}
+			if isTestMachinery(ours) || strings.HasPrefix(path.Base(ours), "test") ||
+				slices.Contains([]string{"cmd/internal/localcluster", "coordinator/sim", "coordinator/linearizability"}, ours) {
 				linked = append(linked, ours)
+			}
+			for imported := range strings.FieldsSeq(imports) {
+				if ours != usesTesting && (matches("testing/...", imported) || imported == "net/http/httptest") {
+					t.Errorf("with the tags %q, cmd/decree links %s, which imports %s", tags, ours, imported)
+				}
 			}
 		}
 		if slices.Sort(linked); !slices.Equal(linked, needed) {
