@@ -114,7 +114,7 @@ func TestWaitingClientsGetTheFasterWay(t *testing.T) {
 	}
 }
 
-// The times are those of make batch-bench, which commits about 2,400 transfers a second without batches.
+// The times are those of make bench WHAT=batch, which commits about 2,400 transfers a second without batches.
 func TestRatesWhenTheCPUIsTheLimit(t *testing.T) {
 	for _, c := range []struct {
 		clients                     int
@@ -171,7 +171,7 @@ func TestRetriedPaymentsStayInTheirQueue(t *testing.T) {
 	}
 }
 
-// The orders are those of make overload-bench, whose capacity is 28 a second.
+// The orders are those of make bench WHAT=overload, whose capacity is 28 a second.
 func TestOverloadOfSlowMembersKeepsItsCapacity(t *testing.T) {
 	for _, rate := range []float64{56, 280} {
 		for _, timeout := range []time.Duration{3 * time.Second, 15 * time.Second} {

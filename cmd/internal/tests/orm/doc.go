@@ -7,5 +7,5 @@
 // (proxy_test.go) and the databases (wire_test.go), and oracle_test.go checks the result.
 //
 // The tests install packages from conda-forge, PyPI and npm, so they have the build tag "orm". Run
-// them with "make orm-test", and the benchmark with "make orm-bench".
+// them with "make orm-test", and the benchmark with "make bench WHAT=orm".
 package orm
