@@ -77,7 +77,7 @@ func (m *Machine) CloseHistory() error {
 	return nil
 }
 
-func (m *Machine) store() *history.Store {
+func (m *Machine) store() historyStore {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.state.store
@@ -105,7 +105,7 @@ func (m *Machine) checkRead(err error) {
 }
 
 // checkStoreHas fails if a store lacks records of a view.
-func checkStoreHas(store *history.Store, v history.View) error {
+func checkStoreHas(store historyStore, v history.View) error {
 	switch {
 	case v.Index == 0:
 		return nil
@@ -162,7 +162,7 @@ func (m *Machine) moveToDisk(commands int) error {
 
 // snapshotIsDurable lets the store delete the records that had expired when the snapshot was taken.
 // That is safe because a replay can no longer start before this snapshot.
-func (m *Machine) snapshotIsDurable(store *history.Store, forgotten txn.Time, kept history.Contents) {
+func (m *Machine) snapshotIsDurable(store historyStore, forgotten txn.Time, kept history.Contents) {
 	m.snapshotted.Store(int64(forgotten))
 	if store != nil && !m.frozen {
 		store.Expire(kept.Forgotten)

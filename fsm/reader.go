@@ -19,7 +19,7 @@ type reader struct {
 	damaged      *btree.BTreeG[txn.TxID]
 	keyed        *btree.BTreeG[txn.TxID]
 
-	store *history.Store
+	store historyStore
 	view  history.View // selects nothing if store is nil
 }
 

@@ -33,7 +33,7 @@ type snapshot struct {
 	contents     history.Contents
 
 	machine *Machine
-	store   *history.Store // nil if the machine has none
+	store   historyStore // nil if the machine has none
 }
 
 // Snapshot implements raft.FSM. It only copies a few pointers. Persist does the rest, concurrently

@@ -8,7 +8,6 @@ import (
 
 	"github.com/google/btree"
 
-	"github.com/decree-tx/decree/fsm/internal/history"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -38,7 +37,7 @@ type state struct {
 	damagedBytes map[string]int // see Machine.DamagedBytes; also derived, and never iterated
 
 	// store is this node's history store. Without one, finished transactions stay in memory.
-	store *history.Store
+	store historyStore
 }
 
 // degree gives the B-trees nodes of up to 63 items. Wider nodes have a cost, because the first

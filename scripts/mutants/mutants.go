@@ -602,7 +602,7 @@ var mutants = []mutant{
 	{
 		name: "batch-members-are-judged-first", rules: "R9", levels: "1", test: "coordinator/sim.TestRevertedBatchIsCommittedWithoutDamage",
 		breaks: "The members of a batch that is prepared again after a database failover are reported as lost.",
-		in:     "coordinator/internal/commitcheck Job.completeBatches", from: "len(batches) == 0", to: "true",
+		in:     "coordinator/internal/commitcheck Job.CompleteBatches", from: "len(batches) == 0", to: "true",
 	},
 	{
 		name: "promotion-takes-production", rules: "R9", levels: "1", test: "TestARivalTakesOverOnlyOnEvidence",

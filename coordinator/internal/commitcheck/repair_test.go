@@ -60,12 +60,12 @@ func (db *failedOver) CheckCommits(_ context.Context, branches []participants.Br
 	return statuses, nil
 }
 
-// completeBatches runs that step of a repair, with db as the participant a.
-func (db *failedOver) completeBatches(r *ct.Rig, missing ...*txn.Transaction) (lost []*txn.Transaction, err error) {
+// CompleteBatches runs that step of a repair, with db as the participant a.
+func (db *failedOver) CompleteBatches(r *ct.Rig, missing ...*txn.Transaction) (lost []*txn.Transaction, err error) {
 	env, end := r.NewEnv(participants.Drivers{"fake": db})
 	defer end()
 	job := commitcheck.New(env, db, drivers.NewPool(env, ct.IdleTerm{}), nil)
-	return commitcheck.CompleteBatches(job, context.Background(), "a", missing)
+	return job.CompleteBatches(context.Background(), "a", missing)
 }
 
 func TestMissingMembersAreRepairedThroughTheirBatch(t *testing.T) {
@@ -97,7 +97,7 @@ func TestMissingMembersAreRepairedThroughTheirBatch(t *testing.T) {
 			r.Log.Mu.Unlock()
 
 			db := c.db
-			lost, err := db.completeBatches(r, members...)
+			lost, err := db.CompleteBatches(r, members...)
 			if len(lost) != c.lost || db.commits != c.commits || (err != nil) != c.fails {
 				r.T.Errorf("%s: got %d lost members, %d commits and the error %v", name, len(lost), db.commits, err)
 			}
@@ -112,7 +112,7 @@ func TestMissingCommitOutsideABatchNeedsNoFurtherCheck(t *testing.T) {
 		expired := *alone
 		expired.Extra = &txn.Extra{Batch: txn.BatchID(r.Log.Now(), 1)}
 		var db failedOver
-		lost, err := db.completeBatches(r, alone, &expired)
+		lost, err := db.CompleteBatches(r, alone, &expired)
 		if len(lost) != 2 || err != nil || db.checks > 0 {
 			r.T.Errorf("got %d lost commits, %d checks and the error %v", len(lost), db.checks, err)
 		}

@@ -37,8 +37,8 @@ type Handle struct {
 	leases map[*context.CancelCauseFunc]bool // see Lease
 }
 
-// errHandleClosed is returned for a call after the term has ended or the participant was deleted.
-var errHandleClosed = errors.New("the connection to the participant is closed")
+// ErrHandleClosed is returned for a call after the term has ended or the participant was deleted.
+var ErrHandleClosed = errors.New("the connection to the participant is closed")
 
 // Call opens the driver if necessary, and passes it to a function. The driver stays open until that returns.
 func (h *Handle) Call(ctx context.Context, call func(participants.Participant) error) error {
@@ -187,7 +187,7 @@ func (h *Handle) open(ctx context.Context, r participants.Registration) error {
 	case h.env.Halted:
 		return h.env.HaltedError()
 	case closed:
-		return errHandleClosed
+		return ErrHandleClosed
 	case opened:
 		return nil
 	}

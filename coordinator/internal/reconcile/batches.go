@@ -24,8 +24,8 @@ func (j *Job) batchingParticipants() (names []string) {
 	return names
 }
 
-// scanBatches ends the previous leader's orphaned batches, and reports whether any participant can have one.
-func (j *Job) scanBatches() bool {
+// ScanBatches ends the previous leader's orphaned batches, and reports whether any participant can have one.
+func (j *Job) ScanBatches() bool {
 	names := j.batchingParticipants()
 	leader.ForEach(j.Ctx, names, func(name string) {
 		err := j.endEarly(j.participant(name), func(id txn.TxID) bool { return id.IsBatch() && !neverPresumed(j.View.Cluster(), id) })

@@ -118,7 +118,7 @@ func TestBatchScanSkipsParticipantsWithoutBatches(t *testing.T) {
 	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
 		job, end := newJob(r)
 		defer end()
-		if reconcile.ScanBatches(job) {
+		if job.ScanBatches() {
 			r.T.Error("the scan expects batches")
 		}
 	})

@@ -51,7 +51,7 @@ func (j *Job) perform(job recovery.Job) (more bool) {
 	case recovery.Keys:
 		return j.scanKeyed(j.participant(job.Participant))
 	case recovery.Batches:
-		return j.scanBatches()
+		return j.ScanBatches()
 	case recovery.Checks:
 		return j.runRequired(job.Participant)
 	case recovery.Strays:

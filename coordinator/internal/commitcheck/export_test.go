@@ -1,3 +1,0 @@
-package commitcheck
-
-var CompleteBatches = (*Job).completeBatches

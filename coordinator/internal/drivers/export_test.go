@@ -1,3 +1,0 @@
-package drivers
-
-var ErrHandleClosed = errHandleClosed

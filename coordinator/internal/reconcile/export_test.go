@@ -1,3 +1,0 @@
-package reconcile
-
-var ScanBatches = (*Job).scanBatches
