@@ -1,7 +1,7 @@
 // Package cluster runs one Raft node: its storage, its connections, its cluster membership and the terms in
 // which it is the leader. It works with a [raft.FSM] and opaque bytes, and does not interpret them.
 //
-// It adds the following to hashicorp/raft v1.7.3:
+// It adds the following to hashicorp/raft v1.8.0:
 //
 //   - Leadership is a context ([Node.Lead]). The leader's work starts after a barrier in its term, and only
 //     after the previous term's work has returned.
