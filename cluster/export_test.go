@@ -13,9 +13,6 @@ import (
 // kindRaft starts the connections of NewTransport.
 const kindRaft = 'R'
 
-// RaceDetector reports whether the race detector is on.
-const RaceDetector = raceDetector
-
 // TransportOptions selects this package's transport or the library's, so that tests can compare them.
 type TransportOptions struct {
 	Direct bool // use the library's transport, without rpcFilter

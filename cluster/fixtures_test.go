@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"io"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cluster/clustertest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // journal is a state machine that records every command in order. Its response is the number of commands so
@@ -105,13 +105,12 @@ func threeNodes(t *testing.T) (*clustertest.Cluster, *journals) {
 	return clustertest.New(t, clustertest.Options{LogStore: logStore, FSM: js.make}), js
 }
 
-// onBothLogStores runs a test with each log store. Under the race detector, where that takes minutes, it
-// uses only the default store, unless DECREE_TEST_FULL=1.
+// onBothLogStores runs a test with the default log store, and from the tier verify on with the other one too.
 func onBothLogStores(t *testing.T, test func(t *testing.T)) {
 	t.Helper()
-	stores := []cluster.LogStore{cluster.BoltDB, cluster.WAL}
-	if cluster.RaceDetector && os.Getenv("DECREE_TEST_FULL") != "1" {
-		stores = []cluster.LogStore{cluster.BoltDB}
+	stores := []cluster.LogStore{cluster.BoltDB}
+	if tier.Current() >= tier.Verify {
+		stores = append(stores, cluster.WAL)
 	}
 	defer func(before cluster.LogStore) { logStore = before }(logStore)
 	for _, logStore = range stores {
@@ -123,14 +122,6 @@ func onBothLogStores(t *testing.T, test func(t *testing.T)) {
 func inVirtualTime(t *testing.T, test func(t *testing.T)) {
 	t.Helper()
 	onBothLogStores(t, func(t *testing.T) { synctest.Test(t, test) })
-}
-
-// testSize returns a test's usual size, or its full one with DECREE_TEST_FULL=1.
-func testSize[T any](usual, full T) T {
-	if os.Getenv("DECREE_TEST_FULL") == "1" {
-		return full
-	}
-	return usual
 }
 
 // logPath returns the path of the log in a node's directory.

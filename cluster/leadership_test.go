@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // termTracker records the leader's work on every node, and fails the test if terms overlap.
@@ -314,7 +315,7 @@ func TestTransferLeadership(t *testing.T) {
 func TestTransferToANodeThatHasJustRestarted(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
-		for range testSize(8, 20) {
+		for range tier.Size(8, 8, 20) {
 			c.Apply([]byte("a"))
 			leader, target := c.WaitLeader(), follower(c)
 			c.Stop(target)

@@ -10,6 +10,7 @@ import (
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // n4 has no leader, and queries a stale follower that has never heard of it. n4 must not conclude that it was
@@ -117,7 +118,7 @@ func TestIsolatedNodeDoesNotStop(t *testing.T) {
 		c, js := threeNodes(t)
 		away := follower(c)
 		c.Isolate(away)
-		time.Sleep(testSize(2*time.Minute, 10*time.Minute))
+		time.Sleep(tier.Size(2*time.Minute, 2*time.Minute, 10*time.Minute))
 		c.Network.Heal()
 		c.Apply([]byte("a"))
 		poll.Until(t, away+" follows again", func() bool { return js.of(away).has("a") })

@@ -1,6 +1,6 @@
 package cluster_test
 
-// These tests check the workarounds for hashicorp/raft v1.7.3, with its real network transport and real
+// These tests check the workarounds for hashicorp/raft v1.8.0, with its real network transport and real
 // stores. If a bug can be reproduced deterministically, a "control" subtest reproduces it without the
 // workaround. When a control fails, the library has been fixed and the workaround can be removed.
 
@@ -25,6 +25,7 @@ import (
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // rawNode is a hashicorp/raft node without a cluster.Node around it.
@@ -330,7 +331,7 @@ func TestFollowerAcceptsEntriesDirectlyAfterSnapshot(t *testing.T) {
 // Upstream #612: when some appends fail on a follower under load, the rest of the log must still
 // reach it (R10). It runs in real time, because a node that has the defect never shuts down.
 func TestFollowerSurvivesAFailedAppend(t *testing.T) {
-	for range testSize(3, 5) {
+	for range tier.Size(3, 3, 5) {
 		catchUpAfterFailedAppends(t)
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 const usualTimeout = 15 * time.Second
@@ -50,7 +50,7 @@ func TestCommitsContinueUnderOverload(t *testing.T) {
 	} {
 		for _, timeout := range []time.Duration{4 * time.Second, usualTimeout} {
 			for _, factor := range []int{2, 10} {
-				if os.Getenv("DECREE_TEST_FULL") == "" && (factor == 2) != (timeout == usualTimeout) {
+				if tier.Current() < tier.Verify && (factor == 2) != (timeout == usualTimeout) {
 					continue
 				}
 				t.Run(fmt.Sprintf("%s, timeout %s, %d times", name, timeout, factor), func(t *testing.T) {

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"os"
 	"testing"
 	"time"
 
@@ -296,8 +295,3 @@ func nth(m *Machine, n int) (id txn.TxID) {
 }
 
 var _ tester = (*testing.T)(nil)
-
-// quick reports whether a long enumeration runs only a fixed part of its cases.
-func quick() bool {
-	return (testing.Short() || raceDetector) && os.Getenv("DECREE_TEST_FULL") != "1"
-}

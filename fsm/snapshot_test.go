@@ -18,6 +18,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/fsmpb"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // Log compaction must not lose an open transaction (R10, R12). For any log and any snapshot
@@ -222,7 +223,7 @@ func TestDamagedSnapshotsAreRefused(t *testing.T) {
 	before := persist(t, m)
 	for i := range good {
 		for bit := range 8 {
-			if quick() && bit != i%8 {
+			if tier.Current() < tier.Verify && bit != i%8 {
 				continue
 			}
 			bad := bytes.Clone(good)

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the database programs, builds the binaries if they are missing and runs `decree-lab bank`
 # with the given arguments. That command moves money between real databases and audits
-# every balance. See also `make bank` and `make bank-chaos`.
+# every balance.
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
 "$top/scripts/test-databases.sh"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Injects faults into real processes at every step of the protocol, and audits the result.
-# See `make chaos` and `scripts/chaos.sh --help`. This script installs the tools that the
+# See `scripts/chaos.sh --help`. This script installs the tools that the
 # faults need, and builds decree-lab and a decree with failpoints, which release builds do not have.
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)

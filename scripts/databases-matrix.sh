@@ -28,9 +28,7 @@ esac
 servers=("$@")
 [ $# -gt 0 ] || mapfile -t servers < <(scripts/database-programs.sh --list)
 
-# Compiled as by make, whose build cache the tests then share.
-GOFLAGS=$(scripts/goflags.sh)
-export GOFLAGS CGO_ENABLED=0
+export DECREE_TEST_TIER=${DECREE_TEST_TIER:-ci}
 status=0
 table=()
 # row adds a line to the table that is printed at the end.
@@ -62,10 +60,10 @@ for server in "${servers[@]}"; do
   esac
   version=$("$programs/$daemon" --version | sed -E 's/.*(Ver|\(PostgreSQL\)) +([0-9.]+).*/\2/')
   if [ -n "$conformance" ]; then
-    run go run ./scripts/testreport go test -json -vet=off -count=1 -run '^TestConformance' "${packages[0]}"
+    run scripts/test.sh "${packages[0]}" -run '^TestConformance'
     tests=$outcome bank=
   else
-    run go run ./scripts/testreport go test -json -vet=off -count=1 "${packages[@]}"
+    run scripts/test.sh "${packages[@]}"
     tests=$outcome
     run scripts/bank.sh --for 20s
     bank=$outcome

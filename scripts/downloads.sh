@@ -16,5 +16,5 @@ exec >/dev/null # The scripts print their directories.
   for language in python node java; do ./orm-programs.sh "$language"; done
   kubernetes/programs.sh helm
 } &
-for module in .. lint ../cmd/internal/tests/{webui,orm/goapp}; do go mod download -C "$module"; done
+for module in .. lint buf ../cmd/internal/tests/{webui,orm/goapp}; do go mod download -C "$module"; done
 wait

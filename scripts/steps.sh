@@ -3,7 +3,7 @@
 # steps with "step", and ends with "run_steps" or "resume_steps".
 
 step_names=()
-declare -A step_descriptions step_commands step_in_background
+declare -A step_descriptions step_commands step_in_background step_inputs
 step_pid='' background_pid=''
 
 # step NAME DESCRIPTION [COMMAND...] declares a step. The default command is "make NAME".
@@ -22,6 +22,13 @@ step() {
 background_step() {
   step "$@"
   step_in_background[$1]=1
+}
+
+# step_on INPUTS NAME DESCRIPTION [COMMAND...] is like step, for a check that depends only on some files.
+# INPUTS are their paths, separated by spaces. Its record stays valid when other files change.
+step_on() {
+  step "${@:2}"
+  step_inputs[$2]=$1
 }
 
 list_steps() {
@@ -135,48 +142,53 @@ run_steps() {
   printf '%s: passed %d of %d steps, %ds\n' "$title" $# ${#step_names[@]} "$SECONDS"
 }
 
-# scan_source sets source_hash to a hash of the names, modes and contents of the working tree's files,
-# apart from ignored files and the docs. It sets source_times to a hash of their modification times,
-# which reveal an edit that was undone. It writes nothing to the repository.
-scan_source() {
-  local index=$step_results/.index
-  rm -f "$index"
-  git ls-files -z --cached --others --exclude-standard -- ':!docs/' ':!*.md' |
-    GIT_INDEX_FILE=$index git update-index --add --remove --info-only -z --stdin || return
-  source_hash=$(GIT_INDEX_FILE=$index git ls-files --stage -z | git hash-object --stdin) || return
-  source_times=$(GIT_INDEX_FILE=$index git ls-files --debug | grep '^  mtime:' | git hash-object --stdin)
+# scan_inputs NAME sets $record to the path of the step's record, which has a hash of its command and of the
+# names, modes and contents of its inputs. By default those are all files that git does not ignore, and they never
+# include the docs. It sets input_times to a hash of their modification times, which reveal an edit that was undone.
+scan_inputs() {
+  local -x GIT_INDEX_FILE=$step_results/.index
+  local inputs
+  read -ra inputs <<<"${step_inputs[$1]-.}"
+  rm -f "$GIT_INDEX_FILE"
+  env -u GIT_INDEX_FILE git ls-files -z --cached --others --exclude-standard -- "${inputs[@]}" ':!docs/' ':!*.md' |
+    git update-index --add --remove --info-only -z --stdin || return
+  # After a rename, an input that matches nothing would keep an old pass valid.
+  if [ -n "${step_inputs[$1]-}" ]; then git ls-files --error-unmatch -- "${inputs[@]}" >/dev/null || return; fi
+  record=$records/$1/$({ echo "${step_commands[$1]}" && git ls-files --stage -z; } | git hash-object --stdin) || return
+  input_times=$(git ls-files --debug | grep '^  mtime:' | git hash-object --stdin)
 }
 
-# resume_step NAME SOURCE DIRECTORY SEED runs a step. If the source had the hash SOURCE throughout, it
-# saves the step's row in the directory, and so a failure replaces an earlier pass.
+# resume_step NAME SEED runs a step. If its inputs did not change meanwhile, it saves the step's row in the
+# record, and so a failure replaces an earlier pass.
 resume_step() {
-  local name=$1 source=$2 record=$3/$1 before row
-  scan_source || return
-  before="$source_hash $source_times"
+  local name=$1 before row
+  scan_inputs "$name" || return
+  before="$record $input_times"
   record_step "$name" 0
-  row="$(<"$step_results/$name")  seed $4  $(date -u '+%F %RZ')"
-  scan_source || return
-  if [ "$source_hash" != "$source" ] || [ "$before" != "$source $source_times" ]; then
-    echo "=== $name: not recorded, because the source has changed"
+  row="$(<"$step_results/$name")  seed $2  $(date -u '+%F %RZ')"
+  scan_inputs "$name" || return
+  if [ "$before" != "$record $input_times" ]; then
+    echo "=== $name: not recorded, because its inputs have changed"
     echo "$row  NOT RECORDED" >"$step_results/$name"
     return
   fi
   # A crash leaves the old record or the new one, and never a part of either.
-  mkdir -p "$3" && echo "$row" >"$record.$$" && sync "$record.$$" && mv "$record.$$" "$record" && sync "$3" || return
+  mkdir -p "${record%/*}" && echo "$row" >"$record.$$" && sync "$record.$$" && mv "$record.$$" "$record" && sync "${record%/*}" || return
   rm "$step_results/$name"
 }
 
 # has_passed FILE reports whether the file has the row of a step that passed and was recorded.
 has_passed() { grep -qs '^ok .*Z$' "$1"; }
 
-# print_records TITLE DIRECTORY NAME... prints the row of every declared step, and returns 1 unless the named
+# print_records TITLE NAME... prints the row of every declared step, and returns 1 unless the named
 # steps have passed. A row of this run that was not recorded takes the place of the recorded one.
 print_records() {
-  local title=$1 records=$2 name file seconds total=0 passed=0 missing=()
-  shift 2
+  local title=$1 name file seconds total=0 passed=0 missing=()
+  shift
   for name in "${step_names[@]}"; do
+    scan_inputs "$name" || return
     file=$step_results/$name
-    [ -e "$file" ] || file=$records/$name
+    [ -e "$file" ] || file=$record
     printf '%-18s %s\n' "$name" "$(cat "$file" 2>/dev/null || echo 'NOT RUN')"
     if has_passed "$file"; then
       read -r _ seconds _ <"$file"
@@ -192,15 +204,15 @@ print_records() {
 }
 
 # resume_steps TITLE SEED [--status | NAME...] is like run_steps, but it records each result for the
-# current source, in the user's cache directory. Without names, it runs the steps that have not passed.
+# step's current inputs, in the user's cache directory. Without names, it runs the steps that have not passed.
 # It has no time limit, and is not for background steps.
 resume_steps() {
-  local title=$1 seed=$2 name source records pending=()
+  local title=$1 seed=$2 name records record input_times pending=()
   shift 2
   case $* in
     -h | --help | --list)
       printf 'Usage: %s [--status | STEP...]\n\n' "$0"
-      echo 'Runs the steps that have not passed for the current source, or the named steps. --status prints'
+      echo 'Runs the steps that have not passed for their current inputs, or the named steps. --status prints'
       echo 'the results and runs nothing. The exit code is 0 if every step, or every named step, has passed.'
       printf '\nSteps:\n'
       list_steps
@@ -209,12 +221,14 @@ resume_steps() {
     --status) ;;
     *) check_step_names "$title" "$@" || return ;;
   esac
-  start_run && scan_source || return
-  source=$source_hash
-  records=${XDG_CACHE_HOME:-$HOME/.cache}/decree-$title/$source
+  start_run || return
+  records=${XDG_CACHE_HOME:-$HOME/.cache}/decree-$title
 
   if [ $# -eq 0 ]; then
-    for name in "${step_names[@]}"; do has_passed "$records/$name" || pending+=("$name"); done
+    for name in "${step_names[@]}"; do
+      scan_inputs "$name" || return
+      has_passed "$record" || pending+=("$name")
+    done
   elif [ "$1" = --status ]; then
     set --
   else
@@ -223,8 +237,8 @@ resume_steps() {
   [ $# -gt 0 ] || set -- "${step_names[@]}"
   [ ${#pending[@]} -eq 0 ] || echo "$title: to repeat this run's random cases, set DECREE_TEST_SEED=$seed" >&2
   for name in "${pending[@]}"; do
-    resume_step "$name" "$source" "$records" "$seed" || { echo "$title: cannot record $name in $records" >&2; return 1; }
+    resume_step "$name" "$seed" || { echo "$title: cannot record $name in $records" >&2; return 1; }
   done
   echo
-  print_records "$title" "$records" "$@"
+  print_records "$title" "$@"
 }

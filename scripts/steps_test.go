@@ -17,6 +17,7 @@ export RUNNER=$$
 for name in a b c; do
   step $name "step $name" bash -c "echo $name >>\"\$RAN\"; eval \"\${DURING_$name-}\""
 done
+[ -z "${D_INPUTS-}" ] || step_on "$D_INPUTS" d 'step d' bash -c "echo d${D_FLAG-} >>\"\$RAN\""
 if [ -n "${AS_CI-}" ]; then run_steps ci 0 "$@"; else resume_steps verify "${FAKE_SEED-7}" "$@"; fi
 `
 
@@ -36,6 +37,7 @@ func newCheckout(t *testing.T) checkout {
 		}
 		c.must(`printf %s "$SCRIPT" >scripts/`+name, "SCRIPT="+string(script))
 	}
+	c.must("ln -s $(type -P true) scripts/goflags.sh")
 	c.must(`printf %s "$SCRIPT" >check; git add .; git commit -qm first`, "SCRIPT="+fakeSteps)
 	return c
 }
@@ -137,11 +139,24 @@ func TestRecordsDoNotApplyToOtherSource(t *testing.T) {
 
 func TestStepIsNotRecordedIfTheSourceChanges(t *testing.T) {
 	c := newCheckout(t)
-	c.expect("DURING_b='echo 2 >main.go' bash check", 1, "a b c", `^b +ok.*NOT RECORDED`, `^c +ok.*NOT RECORDED`)
-	c.expect("bash check --status", 1, "", "0 of 3")
+	c.expect("DURING_b='echo 2 >main.go' bash check", 1, "a b c", `^a +NOT RUN`, `^b +ok.*NOT RECORDED`)
+	c.expect("bash check --status", 1, "", "NOT PASSED: a b$") // Only c ran on the changed source.
 	c.must("git checkout -q .; touch -t 200001010000 main.go")
 	c.expect("DURING_b='echo 2 >main.go; echo 1 >main.go' DURING_c='echo 2 >docs/page.md' bash check", 1, "b c", "NOT PASSED: b$")
 	c.expect("bash check", 0, "b")
+}
+
+func TestStepWithItsOwnInputsRunsAgainOnlyWhenTheyChange(t *testing.T) {
+	c := newCheckout(t)
+	const check = "D_INPUTS='model spin.sh' bash check"
+	c.expect("mkdir model; echo 1 >model/a.pml; echo 1 >spin.sh; "+check, 0, "a b c d")
+	c.expect("echo 2 >main.go; "+check, 0, "a b c", "4 of 4")
+	c.expect("echo 1 >model/README.md; "+check, 0, "")
+	for _, change := range []string{"echo 2 >model/a.pml", "echo 1 >model/b.pml", "echo 2 >spin.sh"} {
+		c.expect(change+"; "+check, 0, "a b c d")
+	}
+	c.expect("D_FLAG=-full "+check, 0, "d-full")
+	c.expect("mv spin.sh other.sh; "+check, 1, "", "spin.sh")
 }
 
 func TestRunFailsIfItCannotRecord(t *testing.T) {
@@ -157,7 +172,19 @@ func TestCIRunsEveryStepEveryTime(t *testing.T) {
 
 func TestVerifyRecordsWholeStepsWithTheirSeed(t *testing.T) {
 	c := newCheckout(t)
-	c.must(`printf 'sim:\n\t@echo sim$(FAILOVERS) $$DECREE_TEST_SEED >>$$RAN\nverify:\n\t@bash scripts/verify.sh sim\n' >Makefile`)
-	c.expect("DECREE_TEST_SEED=5 make verify FAILOVERS=10", 0, "sim 5")
-	c.expect("bash scripts/verify.sh --status", 1, "", `^sim +ok +\d+s  seed 5 `)
+	c.must(`printf 'test:\n\t@echo $$DECREE_TEST_TIER$(SHOP) $$DECREE_TEST_SEED >>$$RAN\nverify:\n\t@bash scripts/verify.sh storage\n' >Makefile`)
+	c.must(`sed -i "s/^step_on '[^']*'/step_on main.go/" scripts/verify.sh`)
+	c.expect("DECREE_TEST_SEED=5 make verify SHOP=10", 0, "verify 5")
+	c.expect("bash scripts/verify.sh --status", 1, "", `^storage +ok +\d+s  seed 5 `)
+}
+
+func TestSoakDrawsASeedForEachRoundAndRecordsNothing(t *testing.T) {
+	c := newCheckout(t)
+	c.must(`printf 'test:\n\t@echo $$DECREE_TEST_TIER $$DECREE_TEST_SEED >>$$RAN; $(DURING)\n' >Makefile`)
+	output, code, ran := c.run("DECREE_TEST_SEED=1 bash scripts/verify.sh --soak 2 storage; test ! -e ~/.cache")
+	if code != 0 || !regexp.MustCompile(`^soak 1 soak (\d\d+|[2-9])$`).MatchString(ran) {
+		t.Errorf("two rounds ran %q with exit code %d, want the given seed and then another\n%s", ran, code, output)
+	}
+	c.expect("DURING=false DECREE_TEST_SEED=1 bash scripts/verify.sh --soak 2 storage", 1, "soak 1", "FAILED")
+	c.expect("bash scripts/verify.sh --soak many", 2, "", "positive integer")
 }

@@ -1,144 +1,60 @@
 #!/usr/bin/env bash
-# Usage: scripts/test.sh quick | long
+# Usage: scripts/test.sh [-C MODULE] [PACKAGE...] [FLAG...]
 #
-# Divides the Go tests between "make test" and "make test-long". The long part repeats a test only to
-# give it the race detector. A package that no list names belongs to the quick part.
+# Runs each Go test of a tier once. DECREE_TEST_TIER names the tier, which is quick by default; see the
+# package participants/participanttest/tier. The flags are those of go test, and -race applies to all packages.
+# Otherwise, the tiers after quick use the race detector for the packages whose tests have the line "//test:race".
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
-go=${GO:-go}
-# The tests that -short skipped in the quick part, as "./PACKAGE TEST" lines.
-postponed=bin/postponed-tests.txt
+go=${GO:-go} module=. patterns=()
+if [ "${1-}" = -C ]; then
+  module=${2?} && shift 2
+fi
+while [[ $# -gt 0 && $1 != -* ]]; do
+  patterns+=("$1") && shift
+done
+flags=("$@")
 
-harness=./cmd/internal/harness tests=./cmd/internal/tests
-# "decree bench" and the packages with which it starts processes are tested together with the harness.
-bench=(./cmd/internal/{bench/...,localcluster})
-# These packages take long to link or to run. The long part runs them with -short, which shortens their enumerations.
-slow=(
-  ./coordinator/sim ./fsm/internal/history ./cluster/internal/storage ./participants/http ./scripts/testreport
-  ./cmd/internal/{cli,doctor,drivers,metrics,registrations} ./cmd/internal/commands/*/ ./cmd/decree-lab
-)
-# These start servers. The long part runs them whole.
-with_servers=(./cmd/internal/{commands,backup} ./participants/service/providertest ./transport/branch/{decreepg,decreesql})
-# These share the most state between goroutines, so the long part runs them whole, with the race detector.
-only_with_race=(./participants/message ./cluster ./transport ./cmd/internal/daemon ./participants/grpc)
-concurrent=(
-  "${only_with_race[@]}" ./coordinator ./cmd/embedded ./fsm/support/async
-  ./coordinator/internal/{commitcheck,drivers,fitness,maintenance,reads,reconcile,stuck,templates,xarecovery}
-  ./participants/{remote,sqldriver} ./transport/{api/...,client,internal/...}
-)
-# Each simulation in this package has one goroutine, and the race detector would make it ten times slower.
-scheduler=./coordinator/internal/prepare
-# The long part runs these tests of large sizes and long outages without the detector, which makes them very
-# slow. "make verify" runs them with it.
-large=(
-  TestIsolatedNodeDoesNotStop TestOpenRejectsCorruptDirectory TestFollowerSurvivesAFailedAppend
-  TestFollowerAppendsAfterInstalledSnapshot TestFollowerCatchesUpOverSlowLink
-  TestTransferToANodeThatHasJustRestarted TestStaleFollowerCannotConfirmRemoval
-  TestRecoveredNodeIgnoresFormerPeers TestRestartedFollowerCatchesUpWithoutBackoff
-  TestRejoiningFollowerDoesNotDeposeLeader TestAClusterIsRecoveredFromANodeThatProtectedItsLog
-  TestDeadParticipantIsBounded TestDeadlinesAreBounded
-  TestInvalidRecoverListIsRejected TestSubmissionAllocations
-  TestOvernightLoadKeepsMemoryAndDiskBounded TestRetentionOfEarlierLeadersAppliesUntilItIsRecorded
-  TestRetentionFallsOnceEveryMemberHasLoweredIt TestLongestRetentionAppliesWhileItsMemberIsDown
-  TestKeysAreKeptForTheRetentionAtAnyRate
-  TestNewLeaderFollowsOnlyPlausibleClockJumps TestHorizonAdvancesInAnIdleCluster
-  TestWaitingTransactionsAreSmall TestADamagedNodeRefusesOrAnswersCorrectly TestSyncsOfATransaction
-  TestFailingDeliveriesAreSetAsideAndDoNotDelayOthers TestOutageLeaksNothingAndDelaysNoOtherParticipant
-  TestTheHorizonWaitsForUncheckedCommits TestHorizonWaitsForEveryNameOfAMarkerTable TestARestartedLeaderChecksItsClock
-  TestBrokenStreamsAreReopenedWithBackoff TestRollingMigrationToWAL TestFollowerRecoversFromInterruptedSnapshot
-  TestCommitsContinueUnderOverload TestSlowParticipantWithCapacityIsNotThrottled TestChangeOfLatencyCausesNoRefusals
-  TestHungServiceLeavesPreparedSlotsToOthers TestLimitReturnsWhenAHangEnds TestFloodDoesNotStarveOtherClients
-  TestBacklogDrainsAtThePaceOfItsService TestBlocksAtAHungServiceLeavePreparedSlotsToOthers TestBurstThatFitsItsTimeoutCommits
-  TestOnlyImpossibleNumbersOfValuesAreRejected TestBatchesKeepUpWithFixedArrivalRates
-  TestFilteredListsMatchAPlainScan TestMemoryOfATransaction TestTheRegistryIsBounded TestARareMatchIsFoundWithoutAScan
-  TestLateFounderRejectsWipedPeer TestNodesFindEachOtherAtNewAddresses TestAClusterGrowsAgainWithRetainedVolumes TestWipedNodeNeverVotes
-)
-# These check the test tools rather than the coordinator, or are variants of a test that runs here.
-# "make test-race" runs them.
-tools=(
-  TestInterruptedRunCleansUp TestKilledRunLeavesNothingBehind TestBankStopsAfterEnoughFailovers TestCutLinksCauseUnknownOutcomes
-  TestChaosLeavesNothing TestSerializableIsolationAloneHasCycles
-  TestAuditDetectsALeftoverPreparedTransaction TestBank TestBankWithFailovers
-  TestTutorialScriptCleansUpAfterAnInterruptedStart
-)
-
-# pattern NAME... prints a regular expression that matches exactly these tests.
-pattern() { local IFS='|'; echo "^($*)$"; }
-
-report() { "$go" run ./scripts/testreport "$@" -json -vet=off -timeout 30m; }
-# Results are not cached, because go test cannot see the sources of a binary that a test builds.
-run() { report "$go" test "$@" -count=1; }
-# These packages take longer to compile than to run, and inlining causes much of that. Failpoints do nothing
-# here. TestFailoverHasNoDataRace builds its servers with the same flags, and so shares the objects.
-race_flags=(-race '-tags=failpoints,pebblegozstd' '-gcflags=all=-dwarf=false -l' -gcflags=std=-dwarf=false)
-race() { CGO_ENABLED=1 run "$@" "${race_flags[@]}" -exec "'$PWD/scripts/race-exec.sh'"; }
-
-# The suites of the harness test other processes, which the race detector would not see. One e2e test
-# builds its servers with it.
-suites() { run -skip "$(pattern "${tools[@]}")" "$@"; }
-
-quick() {
-  local all later packages
-  all=$("$go" list ./...) || return
-  later=$("$go" list "$harness"/... "${bench[@]}" "$tests"/... "${slow[@]}" "${with_servers[@]}" "${only_with_race[@]}" ./participants/participanttest/databases) || return
-  mapfile -t packages < <(grep -vxF "$later" <<<"$all")
-  mkdir -p bin
-  # Tests of databases and clusters often wait, so more packages run at once than there are cores, and the slowest start first.
-  report -allow-skips -postponed "$postponed" "$go" test -short -p 4 -skip "$(pattern "${large[@]}")" \
-    ./participants/{postgres,mysql} "$tests/releasedata" ./cmd/{embedded,decree} "${packages[@]}" || return
-  # This test kills the leader of three real processes, before a decision and after one.
-  run -run "$(pattern TestDemo)" "$harness/demo"
-}
-
-large_tests() {
-  local packages
-  mapfile -t packages < <(git grep -lwF "${large[@]/#/-efunc }" -- '*_test.go' | sed 's|^|./|; s|/[^/]*$||')
-  report "$go" test -short -run "$(pattern "${large[@]}")" "${packages[@]}"
-}
-
-postponed_tests() {
-  local package name packages=() names=()
-  while read -r package name; do
-    [[ " ${concurrent[*]} $scheduler " == *" $package "* ]] || names+=("$name") packages+=("$package")
-  done <"$postponed" || return
-  race -p 3 -run "$(pattern "${names[@]}")" "${packages[@]}"
-}
-
-long() {
-  local status=0 servers machinery defined name
-  # A renamed test would make this script slower without any other sign.
-  defined=$(git grep -ohE '^func Test[A-Za-z0-9_]+' -- '*_test.go')
-  for name in "${large[@]}" "${tools[@]}"; do
-    grep -qxF "func $name" <<<"$defined" || echo "test.sh: warning: it lists $name, but there is no such test" >&2
-  done
-  [ -e "$postponed" ] || quick || status=1
-
-  # The suites mostly wait and the other tests mostly compute, so they run side by side. Only two
-  # e2e tests run at once, because each server has its own session, and Linux can share the processor
-  # equally between sessions. More servers would starve the other tests.
-  {
-    run -p 3 "${with_servers[@]}" || status=1
-    suites -parallel 2 "$tests/e2e" || status=1
-    suites "$tests/manual" || status=1
-    exit "$status"
-  } &
-  servers=$!
-  race -p 3 -skip "$(pattern "${large[@]}")" "${concurrent[@]}" || status=1
-  # The detector is slow on whole nodes, so it sees only their changes of leader here, and the rest in "make verify".
-  race -run 'Leader|Failover' -skip "$(pattern "${large[@]}")" ./coordinator/node || status=1
-  postponed_tests || status=1
-  run "$scheduler" || status=1
-  race -C "$tests/orm/goapp" . || status=1
-  mapfile -t machinery < <("$go" list "$harness"/... "${bench[@]}" | grep -v '/demo$')
-  suites -p 3 "$harness"/banktest "$tests"/serializable "${machinery[@]}" || status=1
-  report "$go" test -short "${slow[@]}" || status=1
-  large_tests || status=1
-  wait "$servers" || status=1
-  return "$status"
-}
-
-case ${1-} in
-  quick) quick ;;
-  long) long ;;
-  *) echo 'run make test or make test-long instead of this script' >&2; exit 2 ;;
+GOFLAGS=$(scripts/goflags.sh) || exit
+export GOFLAGS CGO_ENABLED=0 DECREE_TEST_TIER=${DECREE_TEST_TIER:-quick}
+# The property tests take the same seed as the other random tests; see the package testseed.
+export RAPID_SEED=${DECREE_TEST_SEED:-1}
+case $DECREE_TEST_TIER in
+  quick) parallel=4 timeout=10m ;;
+  ci) parallel=2 timeout=30m ;;
+  verify) parallel=2 timeout=1h ;;
+  soak | separate) parallel=1 timeout=4h ;;
+  *) echo "test.sh: DECREE_TEST_TIER is '$DECREE_TEST_TIER'; set it to quick, ci, verify or soak" >&2 && exit 2 ;;
 esac
+# The tests kill PostgreSQL but never its machine, so a disk would only make them slower.
+if df -Pk /dev/shm 2>/dev/null | awk '{ free = $4 } END { exit free < 4 * 1024 * 1024 }'; then
+  export DECREE_TEST_POSTGRES_DIR=${DECREE_TEST_POSTGRES_DIR-/dev/shm}
+fi
+
+# The packages with the most test code start first, so that no long one runs alone at the end.
+directories=$("$go" list -C "$module" -f '{{if or .TestGoFiles .XTestGoFiles}}{{.Dir}}{{end}}' "${patterns[@]:-./...}") || exit
+[ -n "$directories" ] || { echo "test.sh: there are no tests in ${patterns[*]}" >&2 && exit 1; }
+plain=() racing=()
+while read -r _ directory; do
+  if [[ " ${flags[*]} " == *' -race '* ]] || { [ "$DECREE_TEST_TIER" != quick ] && grep -qx '//test:race' "$directory"/*_test.go; }; then
+    racing+=("$directory")
+  else
+    plain+=("$directory")
+  fi
+done < <(while read -r directory; do echo "$(cat "$directory"/*_test.go | wc -c) $directory"; done <<<"$directories" | sort -rn)
+
+# Results are not cached, because go test cannot see the sources of a binary that a test builds. make lint runs vet.
+run() { "$go" run ./scripts/testreport "$go" test -C "$module" -json -vet=off -count=1 -p "$parallel" -timeout "$timeout" "$@" "${flags[@]}"; }
+
+# Inlining would make these packages take much longer to compile. Failpoints do nothing here, but
+# TestFailoverHasNoDataRace builds its servers with the same flags, and so shares the objects.
+race() {
+  CGO_ENABLED=1 run -race -tags=failpoints,pebblegozstd '-gcflags=all=-dwarf=false -l' -gcflags=std=-dwarf=false \
+    -exec "'$PWD/scripts/race-exec.sh'" "$@"
+}
+
+status=0
+[ ${#racing[@]} = 0 ] || race "${racing[@]}" &
+[ ${#plain[@]} = 0 ] || run "${plain[@]}" || status=1
+wait $! || status=1
+exit "$status"

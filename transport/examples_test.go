@@ -18,15 +18,14 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // TestExamplesReportDamage runs each example client against a commit that a participant loses.
 // The participant is unreachable at first, so the first response is a commit with "owed" and
 // without "damage". The client must not report that as a success either.
 func TestExamplesReportDamage(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it runs the examples as processes")
-	}
+	tier.From(t, tier.CI)
 	const transfer, checkout = "order-1 alice bob 30\n", "order-1 tea 2 400\n"
 	for _, tt := range []struct {
 		example, needs string

@@ -23,13 +23,11 @@ jobs:
         # make lint checks that these are the steps of .ci/run.
         include:
           - name: tests
-            steps: test test-long
-          - name: libraries
-            steps: build orm-test
+            steps: build test goapp
           - name: faults
-            steps: sim shop mutants failovers messages-test page-test chaos
+            steps: shop chaos web-ui
           - name: static
-            steps: monitoring compatible mutants-stand chart lint
+            steps: lint generated chart monitoring compatible mutants
     # The scripts take most programs from Debian. The disk fault tests mount file systems on loop
     # devices, which requires a privileged container. --init reaps the processes that tests kill.
     container:

@@ -64,6 +64,7 @@ var importRules = []importRule{
 	{"participants/loopback/...", ""},
 	{"participants/participanttest/poll", ""},
 	{"participants/participanttest/testseed", ""},
+	{"participants/participanttest/tier", ""},
 	// Commands start throwaway servers too.
 	{"participants/participanttest/databases", "participants/loopback/ports"},
 	{"participants/participanttest/brokers", "participants/loopback/ports"},
@@ -443,7 +444,7 @@ func checkFile(name string, imports []string) []string {
 		ours, isOurs := strings.CutPrefix(imported, module+"/")
 		switch {
 		case ours == "fsm/support/async" && !slices.Contains(standardOnly, dir): // any package but the protocol may wait
-		case ours == "participants/participanttest/poll" && isTestMachinery(dir):
+		case matchesAny([]string{"participants/participanttest/poll", "participants/participanttest/tier"}, ours) && isTestMachinery(dir):
 		case isOurs && (!matchesAny(allowed, ours) || !mayBeImportedBy(ours, dir)):
 			complaints = append(complaints, fmt.Sprintf("%s: %s may not import %s", name, dir, ours))
 		case slices.Contains(standardOnly, dir) && !isOurs && strings.Contains(strings.Split(imported, "/")[0], "."):

@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestClockIsConfirmedOnlyByALiveLeader(t *testing.T) {
@@ -84,7 +85,7 @@ func TestClockIsConfirmedOnlyByALiveLeader(t *testing.T) {
 // behind, all new txids would be rejected as being in the future.
 func TestNewLeaderFollowsOnlyPlausibleClockJumps(t *testing.T) {
 	for off, want := range map[time.Duration]time.Duration{240 * time.Hour: 0, -240 * time.Hour: 0, time.Hour: time.Hour, -time.Hour: 0} {
-		if off < 0 && quick() {
+		if off < 0 && tier.Current() < tier.Verify {
 			continue
 		}
 		t.Run(off.String(), func(t *testing.T) {

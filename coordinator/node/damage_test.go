@@ -27,6 +27,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var damageSeed = flag.Uint64("damage.seed", testseed.Get(), "the `seed` that chooses the file, bit and length in TestADamagedNodeRefusesOrAnswersCorrectly")
@@ -56,7 +57,7 @@ func TestADamagedNodeRefusesOrAnswersCorrectly(t *testing.T) {
 				for _, method := range damageMethods {
 					// A slash would separate subtests.
 					name := fmt.Sprintf("%s,%s,%s,%s", store, shutdown, strings.ReplaceAll(kind, "/", ":"), method.name)
-					if strings.HasSuffix(kind, "/") && !method.folders || os.Getenv("DECREE_TEST_FULL") != "1" && !inQuickSample(name) {
+					if (strings.HasSuffix(kind, "/") && !method.folders) || (tier.Current() < tier.Verify && !inQuickSample(name)) {
 						continue
 					}
 					t.Run(name, func(t *testing.T) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"os"
 	"sync"
 	"testing"
 	"time"
@@ -21,13 +20,11 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // testTimeout limits waits for events. No test asserts a duration with it.
 const testTimeout = time.Minute
-
-// quick reports whether to keep disks in memory and run the long tests at a smaller size.
-func quick() bool { return testing.Short() && os.Getenv("DECREE_TEST_FULL") != "1" }
 
 // testCluster is three nodes that share two fake participants, "a" and "b".
 type testCluster struct {
@@ -49,7 +46,7 @@ type testCluster struct {
 // election or a timeout.
 func newTestCluster(t *testing.T, configure func(*testCluster)) *testCluster {
 	t.Helper()
-	x := &testCluster{t: t, inMemory: quick(), nodes: map[string]*Node{}, fakes: participanttest.Fakes{
+	x := &testCluster{t: t, inMemory: tier.Current() < tier.Verify, nodes: map[string]*Node{}, fakes: participanttest.Fakes{
 		"a": participanttest.NewFake(), "b": participanttest.NewFake(),
 	}}
 	if configure != nil {

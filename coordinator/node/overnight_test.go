@@ -19,9 +19,10 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
-var overnight = flag.Int("overnight", 60_000, "how many `transactions` TestOvernight writes")
+var overnight = flag.Int("overnight", tier.Size(60*nightSteps, 60*nightSteps, 60_000), "how many `transactions` TestOvernight writes")
 
 // Under sustained load every finished transaction is kept, but memory, the snapshot and the number of
 // transactions ahead of the horizon (whose marker rows participants keep) stop growing (R14). Unfinished
@@ -33,9 +34,6 @@ var overnight = flag.Int("overnight", 60_000, "how many `transactions` TestOvern
 //
 //	go test ./coordinator/node -run TestOvernight -v -timeout 1h -overnight 10000000
 func TestOvernightLoadKeepsMemoryAndDiskBounded(t *testing.T) {
-	if quick() {
-		*overnight = min(*overnight, 60*nightSteps)
-	}
 	synctest.Test(t, func(t *testing.T) {
 		n := startLoadedNode(t, *overnight, false, fsm.Newest)
 		defer n.close()

@@ -6,6 +6,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var batchEvents = []string{
@@ -16,10 +17,7 @@ var batchEvents = []string{
 // The test runs worlds, every other one with cluster faults, until each event has happened several times.
 func TestBatchesMeetEveryFeature(t *testing.T) {
 	const maxWorlds = 60
-	times := 3
-	if quick() {
-		times = 1
-	}
+	times := tier.Size(1, 1, 3)
 	var total Tally
 	first, worlds := *seed, uint64(0)
 	for _, event := range batchEvents {

@@ -8,10 +8,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var (
-	disasterWorlds = flag.Int("sim.disasters", 4, "how many worlds TestCommitsSurviveDisasters runs")
+	disasterWorlds = flag.Int("sim.disasters", tier.Size(1, 4, 100, worldsForAllEvents), "how many worlds TestCommitsSurviveDisasters runs")
 	without        = flag.String("sim.without", "", "leave out the circumstances of disasters that contain one of these comma-separated texts")
 )
 

@@ -42,8 +42,8 @@
 // A failover is counted when a leader starts coordinating in a new term after a fault or a repair. A fault that
 // does not change the term is not counted.
 //
-// TestFailovers runs worlds in parallel until it reaches -sim.failovers: 2,000 by default, 100 with -short and
-// 50,000 with make sim. It prints its first seed, which -sim.seed reuses. -sim.world sets the failovers per
+// TestFailovers runs worlds in parallel until it reaches -sim.failovers, whose default depends on the
+// tier. It prints its first seed, which -sim.seed reuses. -sim.world sets the failovers per
 // world, and -sim.story prints each world's event log. A failed world saves its event log, its history and the
 // command that reruns it under DECREE_SIM_DIR, or else under the temporary directory.
 //

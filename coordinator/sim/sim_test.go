@@ -18,10 +18,11 @@ import (
 	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var (
-	failovers  = flag.Int("sim.failovers", 2000, "how many failovers TestFailovers goes through")
+	failovers  = flag.Int("sim.failovers", tier.Size(100, 500, 4000, 50_000), "how many failovers TestFailovers goes through")
 	seed       = flag.Uint64("sim.seed", testseed.Get(), "seed of the first world")
 	perWorld   = flag.Int("sim.world", defaultFailovers, "failovers of one world")
 	printStory = flag.Bool("sim.story", false, "print every world's event log")
@@ -29,12 +30,6 @@ var (
 
 func TestFailovers(t *testing.T) {
 	first := *seed
-	if quick() {
-		*failovers = min(*failovers, 100)
-	}
-	if raceDetector { // It also turns on Pebble's slow self-checks.
-		*failovers = min(*failovers, 200)
-	}
 	var (
 		mu      sync.Mutex
 		total   Tally
@@ -179,9 +174,6 @@ func (w *World) anyCommitted() (txn.TxID, *txn.Transaction) {
 	}
 	return txn.TxID{}, nil
 }
-
-// quick reports whether to run only a small, fixed set of worlds.
-func quick() bool { return testing.Short() && os.Getenv("DECREE_TEST_FULL") != "1" }
 
 // runWorld runs a world in its own synctest bubble, and fails the test for each violation.
 func runWorld(t *testing.T, p Plan) (tally Tally, virtual time.Duration) {

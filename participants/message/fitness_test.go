@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/participants/message"
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func messageTo(destination string) participants.Branch {
@@ -129,9 +130,7 @@ authorization: {users: [{user: admin, password: pw},
 }
 
 func TestKafkaHoldsMessagesThatOneOfSeveralReplicasWouldAcknowledge(t *testing.T) {
-	if testing.Short() {
-		t.Skip("the servers take long to start; make test-race runs this test too")
-	}
+	tier.From(t, tier.CI)
 	authority, certificate, key := certificates(t)
 	t.Setenv("DECREE_CA_PEM", string(authority))
 	t.Setenv("DECREE_KAFKA", brokers.KafkaPassword)

@@ -22,13 +22,12 @@ import (
 	"github.com/decree-tx/decree/participants/message"
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // TestKafka starts one real broker for all its subtests.
 func TestKafka(t *testing.T) {
-	if testing.Short() {
-		t.Skip("the server takes long to start; make test-race runs this test too")
-	}
+	tier.From(t, tier.CI)
 	authority, certificate, key := certificates(t)
 	t.Setenv("DECREE_CA_PEM", string(authority))
 	t.Setenv("DECREE_KAFKA", brokers.KafkaPassword)

@@ -3,7 +3,6 @@ package message_test
 import (
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,6 +15,7 @@ import (
 	"github.com/decree-tx/decree/participants/message"
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // storedInNATS returns the messages of the stream ORDERS in their order.
@@ -93,11 +93,9 @@ func replicatedStream(t *testing.T, config *nats.StreamConfig) ([]*brokers.Serve
 // NATS 2.10 remembers the id of a message that a replicated stream has rejected or could not
 // replicate, and calls each repeat a duplicate.
 func TestNATSReplicatedStreamStoresWhatItCallsADuplicate(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a NATS cluster")
-	}
+	tier.From(t, tier.CI)
 	t.Run("after a rejection", storesAfterRejection)
-	if os.Getenv("DECREE_TEST_FULL") == "1" { // its elections take many seconds
+	if tier.Current() >= tier.Verify { // its elections take many seconds
 		t.Run("after loss of quorum", storesAfterLossOfQuorum)
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/message"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func channel(t *testing.T, address string) *amqp.Channel {
@@ -49,9 +50,7 @@ func take(t *testing.T, c *amqp.Channel, queue string) (all []amqp.Delivery) {
 }
 
 func TestRabbitMQ(t *testing.T) {
-	if testing.Short() {
-		t.Skip("the server takes long to start; make test-race runs this test too")
-	}
+	tier.From(t, tier.CI)
 	server := startRabbitMQ(t)
 	queues := channel(t, server.Address)
 	config := fmt.Sprintf(`{"servers": [%q]}`, server.Address)

@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestConformance(t *testing.T) {
@@ -22,9 +23,7 @@ func TestConformance(t *testing.T) {
 
 func TestConformanceWithBinaryLog(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("the contract once more, with another server")
-	}
+	tier.From(t, tier.CI)
 	conform(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Settings: map[string]string{
 		"log_bin": "binlog", "sync_binlog": "1", "binlog_format": "MIXED", "server_id": "1",
 	}}))

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A transaction could overwrite what a prepared branch has read, and the branch's transaction could then
@@ -15,9 +16,7 @@ func TestSerializableIsRejectedBecauseARestartDropsReadLocks(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "only PostgreSQL") {
 		t.Errorf("the setting: %v, want it to be rejected", err)
 	}
-	if testing.Short() {
-		t.Skip("restarts a server")
-	}
+	tier.From(t, tier.CI)
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	db := newTestDatabase(t, server)
 	run := func(sql string) error { return server.Exec(t.Context(), db.database, sql) }

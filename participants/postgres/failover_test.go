@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -52,9 +53,7 @@ func (l *sharedLineage) count() int {
 // and the unprivileged login app.
 func replicatedDatabase(t *testing.T) (primary, standby *testDatabase) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("starts a primary and a standby")
-	}
+	tier.From(t, tier.CI)
 	primary = newTestDatabase(t, databases.PrimaryForTest(t, databases.Postgres, databases.Options{}))
 	primary.registered(nil)
 	primary.exec("CREATE ROLE app LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO app")

@@ -9,6 +9,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -90,9 +91,7 @@ func TestNoLossIsReportedWhileADumpIsLoading(t *testing.T) {
 
 func TestACutOverWaitsUntilTheSubscriptionIsDisabled(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("starts a primary and a standby")
-	}
+	tier.From(t, tier.CI)
 	source := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"wal_level": "logical"}}))
 	target := newTestDatabase(t, source.server)
 	target.registered(nil)

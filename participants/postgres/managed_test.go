@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sqldriver"
 	"github.com/decree-tx/decree/transport/certs"
 )
@@ -37,9 +38,7 @@ func (b *testDatabase) restrictLikeAurora() {
 
 func TestFailoverIsDetectedWithoutTheWALFunctions(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("starts a primary and a standby")
-	}
+	tier.From(t, tier.CI)
 	old := newTestDatabase(t, databases.PrimaryForTest(t, databases.Postgres, onFreePort(t)))
 	old.restrictLikeAurora()
 	next := databases.ReplicaForTest(t, old.server, onFreePort(t))

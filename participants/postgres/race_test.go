@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // Two independent nodes drive many branches, with duplicated messages, cancelled calls and randomly terminated
@@ -31,10 +32,7 @@ func TestDecisionsHoldUnderRandomFaults(t *testing.T) {
 	t.Logf("seed %d", seed)
 
 	const drivers = 12
-	each := 12
-	if testing.Short() {
-		each = 4
-	}
+	each := tier.Size(4, 4, 12)
 	ctx, stop := context.WithCancel(callContext(t))
 	killerDone := make(chan struct{})
 	go func() {

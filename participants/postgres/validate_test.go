@@ -9,6 +9,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -181,9 +182,7 @@ func TestConflictIsFoundAfterTheServerHasForgottenIt(t *testing.T) {
 // The server tracks ten transactions for each session and prepared transaction, and summarizes older ones.
 func TestConflictIsFoundAfterTheServerHasSummarizedIt(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("starts a server")
-	}
+	tier.From(t, tier.CI)
 	small := map[string]string{"max_connections": "10", "max_prepared_transactions": "2", "max_wal_senders": "0"}
 	db := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{Settings: small}))
 	p, conn := db.serializable(), db.connect()

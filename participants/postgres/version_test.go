@@ -7,6 +7,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 const emptyMarkerTables = "TRUNCATE decree_branch, decree_fence, decree_schema"
@@ -74,9 +75,7 @@ func TestRegistrationDoesNotBreakALoadingDump(t *testing.T) {
 
 func TestRegistrationDoesNotBreakACopyingSubscriber(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("starts a publisher and a subscriber")
-	}
+	tier.From(t, tier.CI)
 	start := func() *testDatabase {
 		settings := map[string]string{"wal_level": "logical", "wal_retrieve_retry_interval": "50ms"}
 		db := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{Settings: settings}))

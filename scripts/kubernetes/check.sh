@@ -110,5 +110,5 @@ names_nodes decree.enabled=true,global.region=eu shop-decree
 names_nodes decree.replicas=3 shop # These values could be those of existing nodes with the release's name.
 names_nodes decree.enabled=true,decree.fullnameOverride=shop shop
 
-./manifest.sh | diff -u decree.yaml - || fail 'decree.yaml is out of date: run make manifest'
+./manifest.sh | diff -u decree.yaml - || fail 'decree.yaml is out of date: run make generate'
 echo 'the chart is valid, and decree.yaml is current'

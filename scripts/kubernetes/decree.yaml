@@ -1,5 +1,5 @@
 # Three nodes with TLS, for use without Helm. See docs/operate/kubernetes.md.
-# "make manifest" generates this file from the chart.
+# "make generate" generates this file from the chart.
 ---
 apiVersion: v1
 kind: ConfigMap

@@ -98,8 +98,8 @@ func (t *tree) try(ctx context.Context, m mutant, verbose bool) (report string, 
 // An error means that the tests did not run.
 func (t *tree) test(ctx context.Context, c command, overlay string) (failed bool, by, output string, err error) {
 	args := []string{"test", "-count=1", "-vet=off", "-failfast", "-ldflags=-s -w"}
-	// make verify sets DECREE_TEST_FULL, and the full enumerations outlast the time limits here.
-	env := append(os.Environ(), "DECREE_TEST_FULL=")
+	// The enumerations of the later tiers would outlast the time limits here.
+	env := append(os.Environ(), "DECREE_TEST_TIER=ci")
 	if overlay != "" {
 		args = append(args, "-overlay", overlay)
 		// Keep a mutant's failure files apart from those of real violations, and out of the source

@@ -25,17 +25,13 @@ import (
 
 // options select how the results are judged.
 type options struct {
-	list       string // path of the list of allowed skips
-	allowSkips bool   // count skipped tests without comparing them with the list
-	postponed  string // if set, the file that receives the tests with unlisted skips
-	ci         bool   // fail if a skipped test is not in the list
+	list string // path of the list of allowed skips
+	ci   bool   // fail if a skipped test is not in the list
 }
 
 func main() {
 	o := options{ci: os.Getenv("CI") != ""}
 	flag.StringVar(&o.list, "skips", ".ci/skips.txt", "read the allowed skips from this `file`")
-	flag.BoolVar(&o.allowSkips, "allow-skips", false, "only count skipped tests; use this for a -short run whose packages CI also tests without -short")
-	flag.StringVar(&o.postponed, "postponed", "", "write the package and name of each test with an unlisted skip to this `file`, for a later run")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	err := run(ctx, o, flag.Args(), os.Stdout)
@@ -84,33 +80,18 @@ func summarize(r *report, rules []rule, o options) error {
 	unlisted := slices.DeleteFunc(slices.Clone(r.skips), func(s skip) bool {
 		return slices.ContainsFunc(rules, func(r rule) bool { return r.covers(s) })
 	})
-	if !o.allowSkips {
-		for _, s := range unlisted {
-			fmt.Fprintf(r.out, "SKIP\t%s %s: %s\n", s.pkg, s.test, s.message)
-		}
-		counts += fmt.Sprintf(" (%d not listed in %s)", len(unlisted), o.list)
+	for _, s := range unlisted {
+		fmt.Fprintf(r.out, "SKIP\t%s %s: %s\n", s.pkg, s.test, s.message)
 	}
+	counts += fmt.Sprintf(" (%d not listed in %s)", len(unlisted), o.list)
 	printFailures(r.out, r.failures)
 	r.printUnfinished()
 	fmt.Fprintln(r.out, counts)
 	switch {
-	case o.ci && !o.allowSkips && len(unlisted) > 0:
+	case o.ci && len(unlisted) > 0:
 		return fmt.Errorf("CI does not allow the skips above: make the tests run, or add them to %s with a reason", o.list)
 	case r.passed+r.failed == 0:
 		return errors.New("no test ran")
-	case o.postponed != "":
-		return writePostponed(o.postponed, unlisted)
 	}
 	return nil
-}
-
-// writePostponed writes one line for each top-level test that was skipped in whole or in part.
-func writePostponed(path string, skips []skip) error {
-	var lines []string
-	for _, s := range skips {
-		name, _, _ := strings.Cut(s.test, "/")
-		lines = append(lines, "./"+s.pkg+" "+name+"\n")
-	}
-	slices.Sort(lines)
-	return os.WriteFile(path, []byte(strings.Join(slices.Compact(lines), "")), 0o644)
 }

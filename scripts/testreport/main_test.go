@@ -75,7 +75,6 @@ func TestRun(t *testing.T) {
 		{"the message must match", skipping, "# Reason.\n* * needs root", ci, "1 not listed", "does not allow"},
 		{"the test must match", skipping, "# Reason.\n* TestSkip groff", ci, "1 not listed", "does not allow"},
 		{"the package must match", skipping, "# Reason.\nsam * groff", ci, "1 not listed", "does not allow"},
-		{"a short run only counts", skipping, "", options{ci: true, allowSkips: true}, "1 skipped\n", ""},
 		{"a rule needs a reason", skipping, "# Header.\n\n* * groff", ci, "", "line 3: give the reason"},
 		{"a rule needs a message", skipping, "# Reason.\n* *", ci, "", "line 2: want a package"},
 		{"a failure is shown", "-run Pass|Fail .", "", ci, "wrong sum\n--- FAIL: TestFail", "exit status 1"},
@@ -145,23 +144,5 @@ no more events`
 	err := run(ctx, options{list: os.DevNull}, []string{"sh", "-c", `echo "$0"; exec sleep 600`, events}, out)
 	if want := "no more events\nunfinished: slow TestHangs\ntests: 1 passed, 0 failed, 0 skipped (0 not listed in /dev/null)\n"; err == nil || out.String() != want {
 		t.Errorf("got %v and\n%s\nwant an error and\n%s", err, out, want)
-	}
-}
-
-func TestPostponedTestsAreThoseWithUnlistedSkips(t *testing.T) {
-	rules, err := parseRules("# Reason.\n* * needs root")
-	if err != nil {
-		t.Fatal(err)
-	}
-	r := newReport(new(strings.Builder), false)
-	r.passed = 1
-	r.skips = []skip{{"b", "TestPart/x", "slow"}, {"a", "TestWhole", "slow"}, {"b", "TestPart/y", "slow"}, {"a", "TestMount", "needs root"}}
-	path := filepath.Join(t.TempDir(), "postponed")
-	if err := summarize(r, rules, options{ci: true, allowSkips: true, postponed: path}); err != nil {
-		t.Fatal(err)
-	}
-	const want = "./a TestWhole\n./b TestPart\n"
-	if got, err := os.ReadFile(path); string(got) != want {
-		t.Errorf("the file has %q (%v), want %q", got, err, want)
 	}
 }

@@ -14,6 +14,8 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft-wal/types"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var errCrashed = errors.New("the machine has crashed")
@@ -46,13 +48,10 @@ type change struct {
 	undo   func() error
 }
 
-// crashPoints returns the first call to crash in and the distance to the next. With -short or the
-// race detector it is every eighth call, unless DECREE_TEST_FULL=1.
+// crashPoints returns the first call to crash in and the distance to the next. Before the tier
+// verify it is every eighth call.
 func crashPoints() (first, step int) {
-	if (testing.Short() || raceDetector) && os.Getenv("DECREE_TEST_FULL") != "1" {
-		return 1, 8
-	}
-	return 1, 1
+	return 1, tier.Size(8, 8, 1)
 }
 
 func newCrashFS(t *testing.T, at int) *crashFS {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 const accessKey, secretKey = "decree", "very-secret"
@@ -67,9 +68,7 @@ func (objectStore) open(t *testing.T, env variables) *Store {
 }
 
 func TestSeaweedFS(t *testing.T) {
-	if testing.Short() {
-		t.Skip("-short: it starts an object store")
-	}
+	tier.From(t, tier.CI)
 	t.Parallel()
 	address := &url.URL{Scheme: "http", Host: brokers.SeaweedFS(t, accessKey, secretKey).Address}
 	o := objectStore{variablesFor(address.String()), httputil.NewSingleHostReverseProxy(address)}

@@ -11,12 +11,11 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestDroppedMarkerTablesAreReportedAndRestored(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts database servers")
-	}
+	tier.From(t, tier.CI)
 	cases := []struct {
 		engine         databases.Engine
 		driver, tables string

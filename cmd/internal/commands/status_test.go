@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests check the first line of decree status. For each kind of problem it must say what is
@@ -128,9 +129,7 @@ func TestStatusOfAParticipantThatAnswersAndDoesNotCommit(t *testing.T) {
 // A session leaves a transaction open in each kind of database. Status must identify the session,
 // and the statement that it suggests must release the lock.
 func TestStatusOfALockThatASessionHolds(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts database servers")
-	}
+	tier.From(t, tier.CI)
 	engines := []databases.Engine{databases.Postgres, databases.MySQLOrMariaDB()}
 	node := newSingleNode(t)
 	node.startAndLead(t)

@@ -36,7 +36,7 @@ func load(t *testing.T, args, environ []string, file string) (Server, error) {
 var enough = []string{"--node-id", "n1", "--data-dir", "d", "--peers", "n1=127.0.0.1:7301"}
 
 func TestVariablesOfTestSuitesAreIgnored(t *testing.T) {
-	if _, err := load(t, enough, []string{"DECREE_TEST_FULL=1"}, ""); err != nil {
+	if _, err := load(t, enough, []string{"DECREE_TEST_TIER=ci"}, ""); err != nil {
 		t.Error(err)
 	}
 	if _, err := load(t, enough, []string{"DECREE_TESTS=1"}, ""); err == nil {

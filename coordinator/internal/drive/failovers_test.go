@@ -34,23 +34,13 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var (
-	failovers = flag.Int("failovers", defaultFailovers(), "how many failovers TestFailovers simulates")
+	failovers = flag.Int("failovers", tier.Size(2000, 25_000, 100_000, 1_000_000), "how many failovers TestFailovers simulates")
 	seedFlag  = flag.Uint64("failovers.seed", 0, "run only the world with this seed, and print its trace with -v")
 )
-
-// defaultFailovers is lower under the race detector, which has little to find: worlds share no state.
-func defaultFailovers() int {
-	if raceDetector {
-		return 1_000
-	}
-	return 10_000
-}
-
-// quick reports whether to run only a small, fixed set of worlds.
-func quick() bool { return testing.Short() && os.Getenv("DECREE_TEST_FULL") != "1" }
 
 // failoversPerWorld keeps a trace readable, but lets the effects of one failover overlap with later ones.
 const failoversPerWorld = 50
@@ -88,9 +78,6 @@ func TestFailovers(t *testing.T) {
 		return
 	}
 	first, count := testseed.Get(), *failovers
-	if quick() {
-		count = min(count, 2000)
-	}
 	t.Logf("seeds from %d", first)
 	began := time.Now()
 	total := newStats()

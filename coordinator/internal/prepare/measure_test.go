@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // This file measures whether something harms more loads than chance does. DESIGN.md says what that can show.
@@ -125,9 +127,7 @@ func TestSignTestGivesBinomialProbabilities(t *testing.T) {
 }
 
 func TestMeasureDetectsOnlyAHarmfulMechanism(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it simulates two hours of load")
-	}
+	tier.From(t, tier.CI)
 	for _, harmful := range []bool{false, true} {
 		e := experiment{generate: generate, run: func(l load, with bool) outcomes {
 			if with && harmful { // It lets only one prepare at a time reach a database.

@@ -7,10 +7,11 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var (
-	loadCount = flag.Int("loads", 100, "the number of generated loads in each experiment")
+	loadCount = flag.Int("loads", tier.Size(100, 100, 200, 2000), "the number of generated loads in each experiment")
 	explain   = flag.Bool("explain", false, "print each load that is worse only with the mechanism")
 )
 
@@ -62,9 +63,7 @@ var checks = []struct {
 }
 
 func TestGeneratedLoads(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it simulates several hours of load")
-	}
+	tier.From(t, tier.CI)
 	seed := testseed.Get()
 	t.Logf("repeat with DECREE_TEST_SEED=%d and -loads %d", seed, *loadCount)
 	for _, c := range checks {

@@ -24,19 +24,12 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/postgres"
 )
 
-// cases returns the number of cases to generate.
-func cases(quick, full int) int {
-	if os.Getenv("DECREE_TEST_FULL") != "" {
-		return full
-	}
-	return quick
-}
-
 func engines(t testing.TB) []databases.Engine {
-	if testing.Short() { // MySQL may have to be downloaded.
+	if tier.Current() < tier.Verify {
 		return []databases.Engine{databases.Postgres, databases.MariaDB}
 	}
 	bin, err := exec.Command("../../../scripts/database-programs.sh", "mysql-8.4").Output()
@@ -51,22 +44,22 @@ func TestDecreeAllowsOnlyWhatTheServerAllows(t *testing.T) {
 		t.Run(engine.String(), func(t *testing.T) {
 			server := databases.ForTest(t, engine, databases.Options{})
 			random := func() *rand.Rand { return rand.New(rand.NewPCG(uint64(testseed.Get()), uint64(engine))) }
-			t.Run("values", func(t *testing.T) { compareValues(t, open(t, server, ""), random(), cases(3, 200)) })
-			t.Run("default level", func(t *testing.T) { compareRaces(t, open(t, server, ""), random(), cases(250, 3000)) })
-			t.Run("outside application", func(t *testing.T) { compareOutsiders(t, server, random(), cases(16, 400)) })
+			t.Run("values", func(t *testing.T) { compareValues(t, open(t, server, ""), random(), tier.Size(1, 3, 20, 200)) })
+			t.Run("default level", func(t *testing.T) { compareRaces(t, open(t, server, ""), random(), tier.Size(30, 250, 600, 3000)) })
+			t.Run("outside application", func(t *testing.T) { compareOutsiders(t, server, random(), tier.Size(4, 16, 40, 400)) })
 			t.Run("batches", func(t *testing.T) {
 				server := server
 				if engine == databases.MariaDB { // With its default, most inserts and all triggers would run alone.
 					server = databases.ForTest(t, engine, databases.Options{Settings: map[string]string{"innodb_autoinc_lock_mode": "2"}})
 				}
-				compareBatches(t, server, random(), cases(3, 100))
+				compareBatches(t, server, random(), tier.Size(1, 3, 10, 100))
 			})
 			others := []string{"read committed", "serializable"}
 			if engine == databases.Postgres {
 				others[0] = "repeatable read"
 			}
 			for _, level := range others {
-				t.Run(level, func(t *testing.T) { compareRaces(t, open(t, server, level), random(), cases(20, 1000)) })
+				t.Run(level, func(t *testing.T) { compareRaces(t, open(t, server, level), random(), tier.Size(5, 20, 150, 1000)) })
 			}
 		})
 	}

@@ -1,11 +1,13 @@
 package databases
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
+)
 
 func TestPromotedReplicaLacksWhatItDidNotReceive(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts two servers of each engine")
-	}
+	tier.From(t, tier.CI)
 	forEach(t, func(t *testing.T, e Engine) {
 		ctx := t.Context()
 		primary := PrimaryForTest(t, e, Options{})

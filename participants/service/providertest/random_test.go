@@ -1,13 +1,11 @@
 package providertest
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,11 +16,12 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var (
 	seedFlag   = flag.Uint64("providers.seed", testseed.Get(), "seed of the first round of TestRandomProviders")
-	ordersFlag = flag.Int("providers.orders", 0, "number of orders in TestRandomProviders; 0 means 1,000, or 100,000 with DECREE_TEST_FULL")
+	ordersFlag = flag.Int("providers.orders", tier.Size(1000, 1000, 10_000, 100_000), "number of orders in TestRandomProviders")
 )
 
 // roundOrders limits the orders on one cluster, whose disks and ledgers are in memory.
@@ -100,10 +99,7 @@ var faultRates = []struct {
 // exactly once, or leave nothing behind, or be flagged for an operator. The seed fixes
 // the orders and the sequence of faults, but not how goroutines interleave.
 func TestRandomProviders(t *testing.T) {
-	seed, orders := *seedFlag, cmp.Or(*ordersFlag, 1000)
-	if *ordersFlag == 0 && os.Getenv("DECREE_TEST_FULL") != "" {
-		orders = 100_000
-	}
+	seed, orders := *seedFlag, *ordersFlag
 	fmt.Printf("TestRandomProviders: -providers.seed=%d -providers.orders=%d\n", seed, orders) // A panic would lose t.Log.
 	var mu sync.Mutex
 	total := map[string]int{}

@@ -25,6 +25,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/service"
 )
 
@@ -34,9 +35,7 @@ const stripeMock = "github.com/stripe/stripe-mock@v0.203.0"
 // TestStripeMockAcceptsTheRegistration checks the manual's requests against Stripe's own mock,
 // which validates them against Stripe's OpenAPI specification.
 func TestStripeMockAcceptsTheRegistration(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it builds stripe-mock")
-	}
+	tier.From(t, tier.CI)
 	var mu sync.Mutex
 	var accepted []string
 	proxy := httputil.NewSingleHostReverseProxy(startStripeMock(t))

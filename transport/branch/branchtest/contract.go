@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/branch"
 )
 
@@ -143,9 +144,7 @@ func openDriver(t *testing.T, target string) participants.Participant {
 // Contract runs the conformance suite with a TCC service whose barrier is in the database,
 // through restarts and crashes of the service, its connections and the server.
 func (k Kit[Tx]) Contract(t *testing.T) {
-	if testing.Short() {
-		t.Skip("the driver keeps the same promises in the quick tests")
-	}
+	tier.From(t, tier.CI)
 	server := databases.ForTest(t, k.Engine, databases.Options{})
 	dsn := newDatabaseAt(t, k, server, counterTables...).DSN
 	participanttest.Run(t, participanttest.Harness{Start: func(t *testing.T) *participanttest.Subject {

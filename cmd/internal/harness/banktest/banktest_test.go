@@ -23,6 +23,7 @@ import (
 	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests run the bank on real databases, nodes and services. The audit must pass despite
@@ -55,7 +56,7 @@ func short(t *testing.T, out *testcluster.Transcript) Config {
 	databases.Require(t, databases.Postgres, databases.MySQLOrMariaDB())
 	return Config{
 		Binary: binary, Lab: lab(t), Dir: t.TempDir(), For: 3 * time.Second, Workers: 8, Accounts: 20, Seed: 1, Out: out,
-		// Other tests share the machine. make bank-chaos checks the default of 30s.
+		// Other tests share the machine. The step bank of make verify checks the default of 30s.
 		stepTimeout: poll.Timeout,
 	}
 }
@@ -143,7 +144,7 @@ func TestBankWithFaults(t *testing.T) {
 		ends = append(ends, fmt.Sprintf("fault %d is over", n+1))
 	}
 	secure := []bool{false}
-	if os.Getenv("DECREE_TEST_FULL") == "1" {
+	if tier.Current() >= tier.Verify {
 		secure = append(secure, true)
 	}
 	for _, tls := range secure {

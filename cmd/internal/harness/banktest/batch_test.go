@@ -17,13 +17,14 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 var (
 	batchSeed      = flag.Uint64("batch.seed", testseed.Get(), "the seed of the batched bank's transfers and faults")
-	batchFailovers = flag.Int("batch.failovers", 2, "how many leaders of the batched bank fail; at least 50 with DECREE_TEST_FULL=1")
+	batchFailovers = flag.Int("batch.failovers", tier.Size(2, 2, 6, 50), "how many leaders of the batched bank fail")
 )
 
 const (
@@ -70,9 +71,6 @@ func TestBatchedBankMatchesItsReplay(t *testing.T) {
 // runBatchedBank keeps the hot account on the given engine, and the customers on PostgreSQL.
 func runBatchedBank(t *testing.T, engine databases.Engine) {
 	failovers := *batchFailovers
-	if os.Getenv("DECREE_TEST_FULL") == "1" {
-		failovers = max(failovers, 50)
-	}
 	t.Logf("-batch.seed=%d", *batchSeed)
 	random := rand.New(rand.NewPCG(*batchSeed, batchClients))
 	b := startBatchedBank(t, engine)

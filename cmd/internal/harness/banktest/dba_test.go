@@ -21,14 +21,15 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 var (
 	dbaSeed       = flag.Uint64("dba.seed", testseed.Get(), "the seed from which DBA operations are drawn")
-	dbaOperations = flag.Int("dba.operations", 0, "how many DBA operations to run on each database; 0 is the short run")
+	dbaOperations = flag.Int("dba.operations", tier.Size(0, 0, 12, 40), "how many DBA operations to run on each database; 0 is the short run")
 	dbaOnly       = flag.String("dba.only", "", "draw only these DBA operations, separated by commas")
-	dbaResume     = flag.Duration("dba.resume", 0, "how soon commits must resume after an operation that loses nothing; 0 only requires that they do")
+	dbaResume     = flag.Duration("dba.resume", tier.Size(0, 0, 15*time.Second), "how soon commits must resume after an operation that loses nothing; 0 only requires that they do")
 )
 
 // operation is something that a DBA does. It starts and ends with one running server and no load.
@@ -82,7 +83,7 @@ var operations = []operation{
 	{name: "restore-marker-schema", run: (*dba).restoreWithMarkerSchema, mysqlOnly: true},
 }
 
-// shortRun names the operations that fit into CI. make dba runs all of them.
+// shortRun names the operations that fit into CI. The later tiers draw from all of them.
 func shortRun(engine databases.Engine) []string {
 	if engine == databases.Postgres {
 		return []string{"fail-over-synchronously", "interrupt-check", "pg-upgrade", "pause", "stream-log"}

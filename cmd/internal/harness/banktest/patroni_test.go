@@ -2,7 +2,6 @@ package banktest
 
 import (
 	"encoding/json"
-	"flag"
 	"fmt"
 	"os"
 	"testing"
@@ -10,9 +9,8 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/sqlaccounts"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
-
-var withPatroni = flag.Bool("patroni", false, "run the test that needs Patroni and etcd")
 
 // patroniBank is a bank whose store ledger-a is on a Patroni cluster.
 type patroniBank struct {
@@ -24,9 +22,7 @@ type patroniBank struct {
 
 // No step needs an operator to tell decree anything.
 func TestPatroniLosesOnlyAsynchronousCommitsAndTheyAreReported(t *testing.T) {
-	if !*withPatroni {
-		t.Skip("it needs Patroni; run make patroni")
-	}
+	tier.From(t, tier.Separate)
 	b := &patroniBank{
 		Patroni: databases.PatroniForTest(t), leader: "a", standby: "b", standbyRole: "Sync Standby",
 		movingBank: newMovingBank(startTestBank(t, 200), databases.Postgres, 1),

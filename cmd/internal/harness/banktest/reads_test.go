@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -26,11 +26,7 @@ import (
 // leaders are killed and paused. Ordinary transactions that run the same queries show that the load
 // is able to produce a wrong total.
 func TestConsistentReadsNeverShowAWrongTotal(t *testing.T) {
-	reads, faults := 300, 2
-	full := os.Getenv("DECREE_TEST_FULL") == "1"
-	if full {
-		reads, faults = 10_000, 30
-	}
+	reads, faults := tier.Size(300, 300, 2000, 10_000), tier.Size(2, 2, 6, 30)
 	r := &readers{testBank: startSQLBank(t, 200), direct: map[*localcluster.Node]*client.Client{}}
 	for _, n := range r.Cluster.Nodes {
 		c, err := r.Cluster.DialNode(n)
@@ -52,7 +48,7 @@ func TestConsistentReadsNeverShowAWrongTotal(t *testing.T) {
 			t.Logf("finished fault %d after %s", n+1, time.Since(start).Round(time.Millisecond))
 		}
 		r.awaitReads(reads - faults*(reads/(faults+1)))
-		if full { // A wrong total needs a race, which a short run must not depend on.
+		if tier.Current() >= tier.Verify { // A wrong total needs a race, which a short run must not depend on.
 			poll.Until(t, "an ordinary read to show a wrong total", func() bool { return r.ordinaryWrong.Load() > 0 || t.Failed() })
 		}
 		return nil

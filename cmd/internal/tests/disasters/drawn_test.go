@@ -14,11 +14,12 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 var (
-	rounds  = flag.Int("disasters.rounds", 1, "how often TestDrawnDisasters draws each loss")
+	rounds  = flag.Int("disasters.rounds", tier.Size(1, 1, 2, 5), "how often TestDrawnDisasters draws each loss")
 	seed    = flag.Uint64("disasters.seed", testseed.Get(), "the seed of the first round")
 	without = flag.String("disasters.without", "", "comma-separated circumstances to leave out")
 )

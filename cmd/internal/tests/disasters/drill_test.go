@@ -14,12 +14,13 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 var (
-	drillCommits = flag.Int("drill.commits", 1500, "how many orders commit between the backup and the loss")
-	drillBulk    = flag.Int("drill.bulk", 0, "repeat the drill with this many more commits, which are only marker rows")
+	drillCommits = flag.Int("drill.commits", tier.Size(1500, 1500, 1500, 100_000), "how many orders commit between the backup and the loss")
+	drillBulk    = flag.Int("drill.bulk", tier.Size(0, 0, 10_000, 900_000), "repeat the drill with this many more commits, which are only marker rows")
 )
 
 // maxCommands is how many decree commands a restore may take.

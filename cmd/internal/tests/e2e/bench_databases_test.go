@@ -9,15 +9,14 @@ import (
 
 	benchmark "github.com/decree-tx/decree/cmd/internal/bench"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // runDatabaseBench runs a bench, which fails unless its audit passes. Unlike runBench it keeps
 // TMPDIR, because the database servers need a short path that their own user can reach.
 func runDatabaseBench(t *testing.T, args ...string) (r benchmark.Report) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("starts database servers and a cluster")
-	}
+	tier.From(t, tier.CI)
 	databases.Require(t, databases.Postgres, databases.MariaDB)
 	cmd := exec.CommandContext(t.Context(), build(t, ""), append([]string{"bench", "-o", "json"}, args...)...)
 	var progress bytes.Buffer
@@ -33,7 +32,7 @@ func runDatabaseBench(t *testing.T, args ...string) (r benchmark.Report) {
 }
 
 func TestBenchTransfersBetweenDatabases(t *testing.T) {
-	fullOnly(t)
+	tier.From(t, tier.Verify)
 	var r benchmark.Report
 	extendUntil(t, time.Second, func(window time.Duration) bool {
 		r = runDatabaseBench(t, "--participants", "postgres+mariadb", "--clients", "4", "--keys", "--warmup", "200ms", "--duration", window.String())

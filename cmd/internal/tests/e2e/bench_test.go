@@ -15,6 +15,7 @@ import (
 	"time"
 
 	benchmark "github.com/decree-tx/decree/cmd/internal/bench"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // runBench runs the command in a process of its own and reads its report.
@@ -66,7 +67,7 @@ func TestBench(t *testing.T) {
 
 // TestBenchRamp checks that every step and round is measured, and that the mix has what was asked for.
 func TestBenchRamp(t *testing.T) {
-	fullOnly(t)
+	tier.From(t, tier.Verify)
 	extendUntil(t, time.Second, func(window time.Duration) bool {
 		r := runBench(t, "--ramp", "1,8", "--rounds", "2", "--abort", "20%", "--read-only", "20%",
 			"--participants", "kv", "--wait", "delivery", "--warmup", "0s", "--duration", window.String())
@@ -90,7 +91,7 @@ func TestBenchRamp(t *testing.T) {
 
 // TestBenchOfAnotherBinary holds that the nodes are the named program, and the report says so.
 func TestBenchOfAnotherBinary(t *testing.T) {
-	fullOnly(t)
+	tier.From(t, tier.Verify)
 	other := filepath.Join(t.TempDir(), "other")
 	script := "#!/bin/sh\necho \"$1\" >>\"$0.ran\"\nexec '" + build(t, "") + "' \"$@\"\n"
 	if err := os.WriteFile(other, []byte(script), 0o700); err != nil {
@@ -106,7 +107,7 @@ func TestBenchOfAnotherBinary(t *testing.T) {
 // TestBenchFailover holds that the leader fell under the load, and that another's
 // decisions were waited for.
 func TestBenchFailover(t *testing.T) {
-	fullOnly(t)
+	tier.From(t, tier.Verify)
 	extendUntil(t, 6*time.Second, func(window time.Duration) bool {
 		f := runBench(t, "--clients", "8", "--warmup", "0s", "--kill-leader-at", (window / 20).String(), "--duration", window.String()).Failovers[0]
 		t.Logf("%+v", f)
@@ -116,7 +117,7 @@ func TestBenchFailover(t *testing.T) {
 
 // TestBenchOfAnExistingCluster measures a cluster that runs already.
 func TestBenchOfAnExistingCluster(t *testing.T) {
-	fullOnly(t)
+	tier.From(t, tier.Verify)
 	c := startCluster(t)
 	leader, _ := c.leader(0, nil)
 	payload := `{"ops": [{"op": "put", "key": "k{n}", "value": "v"}]}`
@@ -133,7 +134,7 @@ func TestBenchOfAnExistingCluster(t *testing.T) {
 // TestBenchGroups holds that several clusters are measured as one: each has a leader, and
 // what they did is summed.
 func TestBenchGroups(t *testing.T) {
-	fullOnly(t)
+	tier.From(t, tier.Verify)
 	var r benchmark.Report
 	var m benchmark.Measured
 	extendUntil(t, time.Second, func(window time.Duration) bool {

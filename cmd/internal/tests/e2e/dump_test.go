@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/branch/decreesql"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -107,7 +108,7 @@ func startPayments(t *testing.T, c *client.Client, dsn string) (awaitMore, stop 
 }
 
 func TestReplicaSeededUnderLoadCatchesUp(t *testing.T) {
-	long(t)
+	tier.From(t, tier.CI)
 	ctx, engine := t.Context(), databases.MySQLOrMariaDB()
 	c := startClusterOf(t, localcluster.Config{Nodes: 1})
 	primary, pg := databases.PrimaryForTest(t, engine, databases.Options{}), databases.ForTest(t, databases.Postgres, databases.Options{})

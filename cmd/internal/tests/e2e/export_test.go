@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -31,7 +32,7 @@ const exportAccounts = 4
 
 func TestExportSnapshots(t *testing.T) {
 	t.Parallel()
-	long(t)
+	tier.From(t, tier.CI)
 	f := exportFixture{startClusterOf(t, localcluster.Config{Nodes: 1}), databases.ForTest(t, databases.Postgres, databases.Options{})}
 	for _, name := range []string{"east", "west"} {
 		f.must(f.server.Create(t.Context(), name))

@@ -21,11 +21,7 @@ import (
 
 func TestLeaderFailsAtEachStep(t *testing.T) {
 	t.Parallel()
-	all := []string{"*/kill/leader", "*/stop/leader"}
-	if raceEnabled && !full() { // The race detector makes each cell slow.
-		all = all[:1]
-	}
-	for _, cells := range all {
+	for _, cells := range []string{"*/kill/leader", "*/stop/leader"} {
 		t.Run(cells, func(t *testing.T) {
 			var told bytes.Buffer
 			cfg := chaos.Config{Binary: build(t, "failpoints"), Only: cells, Require: true, Seed: testseed.Get(), Out: &told}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -79,7 +80,7 @@ func TestRelaxedDurabilityStopsPaymentsUntilItIsFixedOrAccepted(t *testing.T) {
 	} {
 		t.Run(engine.String(), func(t *testing.T) {
 			t.Parallel()
-			long(t)
+			tier.From(t, tier.CI)
 			s := startCluster(t).newShop(databases.ForTest(t, engine, databases.Options{}))
 			all := strings.Join(s.Endpoints(), ",")
 			s.mustPut()

@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -117,7 +118,7 @@ func (s *sharedRows) checkWaiterIsNotNamed(id int) {
 }
 
 func TestLockHoldersAreNamedAndCapped(t *testing.T) {
-	long(t)
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for _, engine := range []databases.Engine{databases.Postgres, databases.MySQLOrMariaDB()} {
 		t.Run(fmt.Sprint(engine), func(t *testing.T) {

@@ -34,13 +34,14 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 var (
-	orderCount    = flag.Int("orders", 80, "how many `orders` TestTransfersInFourLanguages has")
-	failoverCount = flag.Int("failovers", 2, "how many leaders it kills")
+	orderCount    = flag.Int("orders", tier.Size(80, 80, 200), "how many `orders` TestTransfersInFourLanguages has")
+	failoverCount = flag.Int("failovers", tier.Size(2, 2, 5), "how many leaders it kills")
 )
 
 // language describes how to run one example.

@@ -25,6 +25,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/branch/decreepg"
 	"github.com/decree-tx/decree/transport/branch/decreesql"
@@ -160,7 +161,7 @@ type shopTest struct {
 
 func startShop(t *testing.T) *shopTest {
 	t.Helper()
-	long(t)
+	tier.From(t, tier.CI)
 	postgres := databases.ForTest(t, databases.Postgres, databases.Options{})
 	mariadb := databases.ForTest(t, databases.MariaDB, databases.Options{})
 	m := &shopTest{testCluster: startCluster(t)}

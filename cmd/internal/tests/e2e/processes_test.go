@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
 )
@@ -23,38 +24,16 @@ import (
 // hangTimeout bounds a wait for an event. It only detects a hang.
 const hangTimeout = poll.Timeout
 
-// long skips a test that runs server processes under -short.
-func long(t testing.TB) {
-	t.Helper()
-	if testing.Short() {
-		t.Skip("it runs servers as processes")
-	}
-}
-
-// full reports whether the long form of each test runs, as it does in make verify.
-func full() bool { return os.Getenv("DECREE_TEST_FULL") == "1" }
-
-// fullOnly skips a test that only make verify has the time for.
-func fullOnly(t testing.TB) {
-	t.Helper()
-	if !full() {
-		t.Skip("it runs with DECREE_TEST_FULL=1")
-	}
-}
-
 // build compiles cmd/decree with the tags, once for each set of them.
 func build(t testing.TB, tags string) string {
 	t.Helper()
-	long(t)
+	tier.From(t, tier.CI)
 	builds.Lock()
 	defer builds.Unlock()
 	if path, ok := builds.done[tags]; ok {
 		return path
 	}
 	flags := []string{"-tags", tags}
-	if raceEnabled {
-		flags = append(flags, "-race")
-	}
 	path, err := testcluster.Build(filepath.Join(builds.dir, "with-"+strings.ReplaceAll(tags, ",", "-")), flags...)
 	if err != nil {
 		t.Fatal(err)

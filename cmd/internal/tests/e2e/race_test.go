@@ -9,12 +9,13 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/chaos"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // TestFailoverHasNoDataRace kills the leader just before and just after a decision, or at every
-// step with DECREE_TEST_FULL=1. The nodes and participants are always built with the race detector.
+// step from the tier verify on. The nodes and participants are always built with the race detector.
 func TestFailoverHasNoDataRace(t *testing.T) {
-	long(t)
+	tier.From(t, tier.CI)
 	t.Setenv("CGO_ENABLED", "1") // The race detector requires cgo.
 	// These are the race_flags of scripts/test.sh. Any other flags would compile every dependency again.
 	binary, err := testcluster.Build(t.TempDir(), "-race", "-tags=failpoints,pebblegozstd", "-gcflags=all=-dwarf=false -l", "-gcflags=std=-dwarf=false")
@@ -27,7 +28,7 @@ func TestFailoverHasNoDataRace(t *testing.T) {
 	t.Setenv("GORACE", "atexit_sleep_ms=0 log_path="+filepath.Join(reports, "race"))
 
 	steps := "after-[vd]*" // after-votes and after-decision
-	if full() {
+	if tier.Current() >= tier.Verify {
 		steps = "*"
 	}
 	var progress bytes.Buffer

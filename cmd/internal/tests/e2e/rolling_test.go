@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // restart ends a node as an init system would, and starts the binary at path in its
@@ -44,11 +45,7 @@ func TestRollingRestartCausesNoClientErrors(t *testing.T) {
 	binary := build(t, "")
 	c := startClusterOf(t, localcluster.Config{Binary: binary})
 	w := c.startTraffic()
-	rounds := 1
-	if full() {
-		rounds = 2
-	}
-	for range rounds {
+	for range tier.Size(1, 1, 2) {
 		for _, s := range c.Nodes {
 			c.restart(s, binary)
 			w.found(s)

@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -32,7 +33,7 @@ type tenants struct {
 
 // startTenants registers the databases with one run of participant apply, and commits one payment in each.
 func startTenants(t testing.TB, engine databases.Engine, nodes, count int, settings map[string]string) *tenants {
-	long(t)
+	tier.From(t, tier.CI)
 	s := &tenants{tb: t, server: databases.ForTest(t, engine, databases.Options{Settings: settings}), postgres: engine == databases.Postgres}
 	s.testCluster = startClusterOf(t, localcluster.Config{Nodes: nodes})
 	driver, use, dir := "mysql", "USE", t.TempDir()
@@ -120,7 +121,7 @@ func TestMoreTenantsThanConnections(t *testing.T) {
 }
 
 func TestIdleTenantsAreStillCheckedForLossesAndOrphans(t *testing.T) {
-	fullOnly(t)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	s := startTenants(t, databases.Postgres, 1, 12, nil)
 	poll.Until(t, "the idle databases to release their connections", func() bool { return s.connections() <= 6 })

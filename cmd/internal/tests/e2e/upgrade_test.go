@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/releases"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -30,7 +31,7 @@ func newestRelease(t *testing.T) string {
 // which do nothing unless a test sets them.
 func buildRelease(t *testing.T, version string) string {
 	t.Helper()
-	long(t)
+	tier.From(t, tier.CI)
 	commit := releases.Commit(t, repositoryRoot, version)
 	builds.Lock()
 	defer builds.Unlock()

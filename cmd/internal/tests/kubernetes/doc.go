@@ -6,5 +6,5 @@
 // Everything runs in private network, mount and process namespaces, so it cannot reach other hosts and leaves
 // no process behind.
 //
-// The tests need root on Linux and have the build tag "kubernetes". Run them with "make kubernetes".
+// The tests need root on Linux. Run them with scripts/kubernetes/test.sh.
 package kubernetes

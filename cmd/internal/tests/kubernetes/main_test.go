@@ -1,5 +1,3 @@
-//go:build kubernetes
-
 package kubernetes
 
 import (
@@ -14,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/releases"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 const (
@@ -28,6 +27,7 @@ const (
 
 func TestKubernetes(t *testing.T) {
 	if os.Getenv(workVariable) == "" {
+		tier.From(t, tier.Separate)
 		runIsolated(t)
 		return
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var updateExamples = flag.Bool("update-examples", false, "rewrite the pages' example output where it differs from the real output")
@@ -27,7 +28,7 @@ var grpcExamples = flag.Bool("grpc-examples", false, "also run the gRPC examples
 // TestExamples runs the examples of each page in order, as a reader would, and compares their exit
 // codes and output with the documented ones. See [example] for the conventions.
 func TestExamples(t *testing.T) {
-	long(t)
+	tier.From(t, tier.CI)
 	for _, page := range []struct {
 		path  string
 		dev   bool   // The examples assume that "decree dev" is running.

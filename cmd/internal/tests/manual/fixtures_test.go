@@ -6,12 +6,14 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // TestFixturesRunTwiceOnOneDatabase runs a suite twice with each guide's fixture. Each run starts a new cluster and
 // commits the same key. The libraries' tests check that the guides show these files.
 func TestFixturesRunTwiceOnOneDatabase(t *testing.T) {
-	long(t)
+	tier.From(t, tier.CI)
 	for _, program := range []string{"psql", "python3", "node"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("%s is not installed", program)

@@ -7,12 +7,14 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // This test follows the Go guide in a module outside the checkout, and runs the README's program and the
 // guide's test there.
 func TestEmbeddedExamplesRunInANewModule(t *testing.T) {
-	long(t)
+	tier.From(t, tier.CI)
 	blockWith := func(page, text string) string {
 		for _, m := range exampleBlock.FindAllStringSubmatch(readRepositoryFile(t, page), -1) {
 			if strings.Contains(m[3], text) {

@@ -15,10 +15,11 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func newTutorialTerminal(t *testing.T) *terminal {
-	long(t)
+	tier.From(t, tier.CI)
 	if _, err := exec.LookPath("psql"); err != nil {
 		t.Skip("psql is not installed")
 	}
@@ -145,7 +146,7 @@ func TestTutorialShowsTheRealProgram(t *testing.T) {
 }
 
 func TestReadmeShowsTheDemosOutput(t *testing.T) {
-	long(t)
+	tier.From(t, tier.CI)
 	page, err := os.ReadFile("../../../../README.md")
 	if err != nil {
 		t.Fatal(err)

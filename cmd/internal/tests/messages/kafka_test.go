@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
 )
@@ -33,7 +34,7 @@ type kafka struct {
 
 func startKafka(t testing.TB, via route) broker {
 	k := &kafka{t: t, partitions: 6}
-	if full() {
+	if tier.Current() >= tier.Verify {
 		k.startSecured()
 	} else {
 		k.KafkaCluster = brokers.Kafka(t, brokers.KafkaOptions{Advertise: via})
@@ -116,9 +117,7 @@ func (k *kafka) connect() publisher {
 // The in-sync set shrinks to one replica, and later the topic gets more partitions while decree
 // publishes and its leader is killed.
 func TestKafkaLosesReplicasAndGainsPartitions(t *testing.T) {
-	if !full() {
-		t.Skip("it needs three Kafka brokers")
-	}
+	tier.From(t, tier.Verify)
 	const keys, step = 20, 200
 	k := startKafka(t, direct).(*kafka)
 	c := startCluster(t, "kafka", k)

@@ -21,9 +21,6 @@ var binary string
 
 func TestMain(m *testing.M) { os.Exit(testcluster.Main(&binary, m.Run)) }
 
-// full reports whether to run the long form of the tests, as make messages does.
-func full() bool { return os.Getenv("DECREE_TEST_FULL") == "1" }
-
 const (
 	// destination is the name of the subject, queue or topic, and of the broker's participant.
 	destination = "events"

@@ -13,6 +13,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -27,10 +28,7 @@ const (
 // Each transaction increments its key's row in PostgreSQL and publishes the new number. In each
 // round, the broker is killed while decree publishes, and the leader while the backlog drains.
 func TestMessagesArriveInCommitOrderThroughCrashes(t *testing.T) {
-	messages, keys, rounds := 400, 10, 1
-	if full() {
-		messages, keys, rounds = 20_000, 100, 5
-	}
+	messages, keys, rounds := tier.Size(400, 400, 2000, 20_000), tier.Size(10, 10, 100), tier.Size(1, 1, 2, 5)
 	postgres := databases.ForTest(t, databases.Postgres, databases.Options{})
 	for _, driver := range drivers {
 		t.Run(driver.name, func(t *testing.T) {

@@ -6,6 +6,5 @@
 // programs contain no failure code: the tests inject faults in proxies in front of the nodes
 // (proxy_test.go) and the databases (wire_test.go), and oracle_test.go checks the result.
 //
-// The tests install packages from conda-forge, PyPI and npm, so they have the build tag "orm". Run
-// them with "make orm-test", and the benchmark with "make bench WHAT=orm".
+// The tests install packages from conda-forge, PyPI, npm and Maven Central, so none of them is quick.
 package orm

@@ -1,5 +1,3 @@
-//go:build orm
-
 package orm
 
 import (
@@ -10,6 +8,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // This test is not parallel, because a new JVM's first TLS request can time out under the other tests' load.
@@ -18,7 +17,7 @@ func TestEndpointForms(t *testing.T) {
 	skipIfEmpty(t, languages)
 	installAll(t, languages)
 	for _, scheme := range []string{"http", "https"} {
-		if *quick && scheme == "http" { // Most other tests use plain connections.
+		if tier.Current() < tier.Verify && scheme == "http" { // Most other tests use plain connections.
 			continue
 		}
 		t.Run(scheme, func(t *testing.T) {
@@ -46,7 +45,7 @@ func TestEndpointForms(t *testing.T) {
 				{"URLOfHTTPPortInAList", down + "," + scheme + "://" + node.HTTP, paths},
 			} {
 				for j, s := range languages {
-					if *quick && i/2 != j%2 { // Each language still gets both ports, and certificates as paths and as text.
+					if tier.Current() < tier.Verify && i/2 != j%2 { // Each language still gets both ports, and certificates as paths and as text.
 						continue
 					}
 					t.Run(form.name+"/"+s.String(), func(t *testing.T) {

@@ -1,5 +1,3 @@
-//go:build orm
-
 package orm
 
 import (
@@ -8,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/fsm/support/async"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // leaderKills are the steps of a transaction at which the leader is killed. Every program is held
@@ -148,12 +147,7 @@ func (w *world) wantOutcomesTrue(t *testing.T, ids []int64, responses []response
 // testOrders has all programs place orders while the leader is killed again and again. One order in
 // ten has a declined card, one fails in the user's code, and one is sent twice.
 func testOrders(t *testing.T, w *world, programs []*program) {
-	count, failovers := 200, 2
-	if full() {
-		count, failovers = 2000, 20
-	} else if *quick {
-		count, failovers = 60, 1
-	}
+	count, failovers := tier.Size(60, 60, 200, 2000), tier.Size(1, 1, 2, 20)
 	first := w.lastID.Add(int64(count)) - int64(count) + 1
 	queue := make(chan int64)
 	var mu sync.Mutex

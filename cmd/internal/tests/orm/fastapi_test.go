@@ -1,5 +1,3 @@
-//go:build orm
-
 package orm
 
 import (
@@ -21,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // TestFastAPIExample keeps 200 checkouts in progress in one process while the leader is killed. They
@@ -31,12 +30,7 @@ import (
 func TestFastAPIExample(t *testing.T) {
 	skipIfEmpty(t, stacks("sqlalchemy-async"))
 	const shoppers, products, plenty, scarce = 200, 20, 1_000_000, 5
-	failovers := 2
-	if full() {
-		failovers = 10
-	} else if *quick {
-		failovers = 1
-	}
+	failovers := tier.Size(1, 1, 2, 10)
 	w := newWorld(t, databases.Postgres)
 	shop := startShop(t, w)
 	_, err := w.orders.admin.ExecContext(t.Context(), fmt.Sprintf(

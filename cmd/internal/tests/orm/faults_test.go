@@ -1,5 +1,3 @@
-//go:build orm
-
 package orm
 
 import (
@@ -11,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A shape is a kind of block into which faults are injected.
@@ -64,7 +64,7 @@ func (n *namer) names(e exchange) (names []string) {
 	return names
 }
 
-// Without DECREE_TEST_FULL, one in sampleRate faults runs. The sample is fixed, and differs from stack
+// Before the tier soak, one in sampleRate faults runs. The sample is fixed, and differs from stack
 // to stack.
 const sampleRate = 12
 
@@ -76,7 +76,7 @@ var everyCallFault = []string{"django", "sqlalchemy-async", "knex", "jdbc", "gor
 // statements and calls.
 func testFaults(t *testing.T, w *world, p *program) {
 	callRate := uint32(sampleRate)
-	if w.billing.isPostgres() && *quick {
+	if w.billing.isPostgres() && tier.Current() < tier.Verify {
 		callRate = 3
 	} else if w.billing.isPostgres() && slices.Contains(everyCallFault, p.String()) {
 		callRate = 1
@@ -98,7 +98,7 @@ func testFaults(t *testing.T, w *world, p *program) {
 					for _, f := range faults {
 						name := f.name + "@" + point
 						hash := crc32.ChecksumIEEE([]byte(t.Name() + name))
-						sampled := full() || e.to == nodes && hash%callRate == 0 || hash%sampleRate == 0
+						sampled := tier.Current() == tier.Soak || e.to == nodes && hash%callRate == 0 || hash%sampleRate == 0
 						// pgjdbc sends the first statement without waiting for BEGIN, so it would commit alone
 						// under any transaction manager.
 						if p.language == "java" && f.perStatement && strings.HasSuffix(point, ":BEGIN") {

@@ -1,5 +1,3 @@
-//go:build orm
-
 package orm
 
 import (
@@ -20,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 const pythonLibrary, nodeLibrary, javaLibrary = "transport/sdk/python", "transport/sdk/node", "transport/sdk/java"
@@ -30,17 +29,15 @@ var (
 	decreeBinary   = flag.String("decree", "", "the absolute path of a decree binary to use instead of building one")
 	programCommand = flag.String("program", "", "the command of a scenario program to use instead of installing one, with absolute paths")
 	oldest         = flag.Bool("oldest", false, "use the oldest versions of the ORMs that the manual claims, instead of the newest")
-	quick          = flag.Bool("quick", false, "run the part of the suite that CI runs")
 	hangTimeout    = flag.Duration("hang", poll.Timeout, "how long to wait before reporting a hang")
 )
-
-// full reports whether the long form of each test runs.
-func full() bool { return os.Getenv("DECREE_TEST_FULL") == "1" }
 
 // installed is set once by TestMain.
 var installed *installation
 
 func TestMain(m *testing.M) {
+	// These tests often wait, so by default more of them run at once than there are cores.
+	flag.Set("test.parallel", "8")
 	dir, err := os.MkdirTemp("", "decree-orm-")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -178,7 +175,7 @@ func run(dir string, env []string, name string, args ...string) (string, error) 
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.WaitDelay = time.Second // A child of a killed command may keep its output open.
 	cmd.Dir, cmd.Env, cmd.Stderr = dir, slices.Concat(localcluster.Environment(), env), &stderr
-	if *quick {
+	if tier.Current() < tier.Verify {
 		// The libraries' own tests run fewer combinations.
 		cmd.Env = append(cmd.Env, "ORM_TEST_QUICK=1")
 	}

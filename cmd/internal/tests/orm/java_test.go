@@ -1,5 +1,3 @@
-//go:build orm
-
 package orm
 
 import (
@@ -11,6 +9,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
 )
@@ -78,7 +77,7 @@ func testJTARules(t *testing.T, w *world, p *program) {
 			t.Error("the program called decree")
 		}
 	})
-	if !full() { // The orphan scan takes up to 30 seconds.
+	if tier.Current() < tier.Verify { // The orphan scan takes up to 30 seconds.
 		return
 	}
 	w.subtest(t, p, "KilledBeforeItsOnlyCall", func(t *testing.T) {
@@ -99,7 +98,7 @@ func TestJavaLibrary(t *testing.T) {
 	current, tests := must(t, installed.decree), filepath.Join(installed.dir, "java")
 	runJUnit(t, current, tests, "surefire:test")
 	selected := "-Dtest=**/tests/*Test"
-	if *quick {
+	if tier.Current() < tier.Verify {
 		selected = "-Dtest=**/tests/ClientTest"
 	}
 	withReleasedLibrary(t, javaLibrary, func(t *testing.T, released string) {
@@ -123,7 +122,7 @@ func TestJavaLibraryOnSpringBoot3(t *testing.T) {
 	check(t, installed.copy(javaLibrary+"/tests", tests))
 	editPOM(t, tests, `(spring-boot-starter-parent</artifactId>\s*<version>)[^<]+`, "${1}3.5.16")
 	selected := "-Dtest=StarterTest,RoutingTest,BeanChoicesTest,BlockScopeTest,RenamedMembersTest,OpenInViewTest,RoutedEntitiesTest,EntityCollectionsTest"
-	if !*quick {
+	if tier.Current() >= tier.Verify {
 		selected += ",EmbeddedDatabaseTest*,TestModeTest"
 	}
 	runJUnit(t, must(t, installed.decree), tests, "test", "--activate-profiles", "boot3", selected)

@@ -1,4 +1,4 @@
-//go:build orm && unix
+//go:build unix
 
 package orm
 
@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -86,7 +87,7 @@ func testJMSCluster(t *testing.T, w *ledgerWorld) {
 		equal(t, "whether a branch is unconfirmed at "+name, n > 0, want)
 	}
 
-	if full() {
+	if tier.Current() == tier.Soak {
 		worker = w.killBusyWorkers(t, worker)
 	}
 	w.rollBackByHand(t, worker)

@@ -1,4 +1,4 @@
-//go:build orm && unix
+//go:build unix
 
 package orm
 
@@ -10,6 +10,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -28,7 +29,7 @@ func TestJMS(t *testing.T) {
 		t.Parallel()
 		testJMSKills(t, startJMSWorld(t, newWorld(t, databases.Postgres), project))
 	})
-	if *quick {
+	if tier.Current() < tier.Verify {
 		return
 	}
 	t.Run("Cluster", func(t *testing.T) {
@@ -83,7 +84,7 @@ func testJMSKills(t *testing.T, w *jmsWorld) {
 		check(t, worker.Signal(syscall.SIGCONT))
 	}
 	faults, batch := []func(){killLeader, killBeforeCommit}, int64(100)
-	if full() {
+	if tier.Current() == tier.Soak {
 		faults, batch = slices.Repeat([]func(){killLeader, replace, killBoth, freeze, killBeforeCommit}, 4), 500
 		w.startWorker(t, "decree", jmsListeners)
 	}

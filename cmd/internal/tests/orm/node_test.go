@@ -1,5 +1,3 @@
-//go:build orm
-
 package orm
 
 import (
@@ -7,6 +5,8 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // nodeStacks are the stacks of the Node library's scenario program.
@@ -87,7 +87,7 @@ func testNodeAdapters(t *testing.T, w *world) {
 		// A block inside a method of typeorm-transactional needs a second connection.
 		pooler := w.startPgBouncer(t, 2)
 		runFiles(append(env, "ORDERS_URL="+w.orders.url(pooler), "BILLING_URL="+w.billing.url(pooler)), "parity.mjs")
-	} else if !*quick {
+	} else if tier.Current() >= tier.Verify {
 		runFiles(env, "ambient.mjs", "parity.mjs", "replicas.mjs", "private-names.mjs")
 	}
 }
@@ -103,7 +103,7 @@ func TestNodeUnitTests(t *testing.T) {
 	tests := "node --test test/*.test.mjs" // "npm test" would compile the library again.
 	_, err := run(installed.source(nodeLibrary), env, "sh", "-c", tests)
 	check(t, err)
-	if *quick {
+	if tier.Current() < tier.Verify {
 		tests = "node --test test/cluster.test.mjs"
 	}
 	current := installed.source(nodeLibrary)

@@ -1,5 +1,3 @@
-//go:build orm
-
 package orm
 
 import (
@@ -9,6 +7,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestPostgreSQL(t *testing.T) {
@@ -59,7 +58,7 @@ func testStacks(t *testing.T, billingEngine databases.Engine, stacks []stack) {
 	ok = ok && t.Run("Joins", func(t *testing.T) { testJoins(t, w, programs) })
 	ok = ok && t.Run("DroppedProcedure", func(t *testing.T) { testDroppedProcedure(t, w, programs) })
 	ok = ok && t.Run("ChangedRegistration", func(t *testing.T) { testChangedRegistration(t, w, programs, staging) })
-	if !*quick || billingEngine == databases.Postgres { // Orders still kills a leader on MySQL.
+	if tier.Current() >= tier.Verify || billingEngine == databases.Postgres { // Orders still kills a leader on MySQL.
 		ok = ok && t.Run("LeaderKilled", func(t *testing.T) { testLeaderKills(t, w, programs) })
 	}
 	ok = ok && t.Run("Orders", func(t *testing.T) { testOrders(t, w, programs) })

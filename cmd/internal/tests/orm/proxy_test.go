@@ -1,5 +1,3 @@
-//go:build orm
-
 package orm
 
 import (

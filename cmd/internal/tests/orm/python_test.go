@@ -1,5 +1,3 @@
-//go:build orm
-
 package orm
 
 import (
@@ -9,6 +7,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // pythonStacks are the stacks of the Python library's scenario program.
@@ -85,7 +84,7 @@ func TestPythonUnitTests(t *testing.T) {
 	unittest := []string{"-m", "unittest"}
 	_, err := run(installed.source(pythonLibrary+"/tests"), env, python.args[0], unittest...)
 	check(t, err)
-	if *quick {
+	if tier.Current() < tier.Verify {
 		unittest = append(unittest, "test_blocks.Psycopg")
 	}
 	withReleasedLibrary(t, pythonLibrary, func(t *testing.T, released string) {

@@ -1,5 +1,3 @@
-//go:build orm
-
 package orm
 
 import (
@@ -8,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/releases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // librarySources has the paths in each library that determine its behaviour, unlike its tests and documents.
@@ -23,13 +22,13 @@ func lastRelease(t testing.TB) string {
 }
 
 // withReleasedLibrary runs a subtest with a copy of the last release's library, whose own tests must pass against the
-// current server. If the library's source has not changed since then, the subtest runs only with DECREE_TEST_FULL=1.
+// current server. If the library's source has not changed since then, the subtest runs only in the tier soak.
 func withReleasedLibrary(t *testing.T, library string, test func(t *testing.T, released string)) {
 	t.Helper()
 	version := lastRelease(t)
 	commit := releases.Commit(t, installed.checkout, version)
 	diff := append([]string{"diff", "--quiet", commit, "--"}, librarySources[library]...)
-	if _, err := run(filepath.Join(installed.checkout, library), nil, "git", diff...); err == nil && !full() {
+	if _, err := run(filepath.Join(installed.checkout, library), nil, "git", diff...); err == nil && tier.Current() < tier.Soak {
 		t.Logf("the source of %s has not changed since %s, so the current tests cover that release", library, version)
 		return
 	}

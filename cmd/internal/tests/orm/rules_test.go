@@ -1,5 +1,3 @@
-//go:build orm
-
 package orm
 
 import (
@@ -8,6 +6,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // rules cover the parts of docs/reference/blocks.md that a single injected fault does not reach.
@@ -58,7 +58,7 @@ func testRules(t *testing.T, w *world, p *program) {
 	if p.language == "java" {
 		testJTARules(t, w, p)
 	}
-	if full() {
+	if tier.Current() >= tier.Verify {
 		t.Run("DecreeUnreachable", func(t *testing.T) { decreeUnreachable(t, w, p.stack) })
 	}
 }

@@ -1,5 +1,3 @@
-//go:build orm
-
 package orm
 
 import (
@@ -22,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -31,7 +30,7 @@ func TestSpringExample(t *testing.T) {
 	t.Parallel()
 	skipIfEmpty(t, stacks("spring-data-jpa"))
 	for _, manager := range []string{"decree", "narayana"} {
-		if *quick && manager == "narayana" {
+		if tier.Current() < tier.Verify && manager == "narayana" {
 			continue
 		}
 		t.Run(manager, func(t *testing.T) {

@@ -1,5 +1,3 @@
-//go:build orm
-
 package orm
 
 import (
@@ -7,13 +5,14 @@ import (
 	"strings"
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A support says on which engines the suite runs a stack. In TestMySQL, "orders" stays on PostgreSQL.
 type support struct {
 	name            string
 	postgres, mysql bool
-	long            bool // it runs only with DECREE_TEST_FULL, or if the flag -stacks names it
+	long            bool // it runs only in the tier soak, or if the flag -stacks names it
 }
 
 // goStacks are the stacks of goapp.
@@ -24,7 +23,7 @@ var goStacks = []support{
 	{name: "pq", postgres: true, long: true}, // database/sql with lib/pq instead of pgx
 }
 
-// quickStacks are the stacks that the flag -quick runs. They include each implementation of the calls
+// quickStacks are the stacks that CI runs. They include each implementation of the calls
 // to decree. The libraries' own tests still run, with their adapters.
 var quickStacks = map[databases.Engine][]string{
 	databases.Postgres: {"django+pgbouncer", "sqlalchemy-async", "knex", "jdbc", "gorm", "pgx"},
@@ -59,12 +58,12 @@ func stacksOn(engine databases.Engine) []stack {
 	if *programCommand != "" && *onlyStacks != "" {
 		return stacks(strings.Split(*onlyStacks, ",")...)
 	}
-	if *quick {
+	if tier.Current() < tier.Verify && *onlyStacks == "" {
 		return stacks(quickStacks[engine]...)
 	}
 	return stacks(names(slices.DeleteFunc(slices.Concat(pythonStacks, nodeStacks, javaStacks, goStacks), func(s support) bool {
 		works := s.postgres && engine == databases.Postgres || s.mysql && engine == databases.MySQL
-		return !works || s.long && !full() && *onlyStacks == ""
+		return !works || s.long && tier.Current() < tier.Soak && *onlyStacks == ""
 	}))...)
 }
 

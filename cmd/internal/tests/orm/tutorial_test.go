@@ -1,5 +1,3 @@
-//go:build orm
-
 package orm
 
 import (
@@ -15,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // TestTutorialPrograms runs the commands that docs/start/tutorial.md gives for each language in a copy
@@ -22,7 +21,7 @@ import (
 // because the tutorial's nodes have the default Raft timeouts, which the other tests' load would exceed.
 func TestTutorialPrograms(t *testing.T) {
 	selected := stacks("psycopg", "pg", "gorm", "jdbc") // One stack stands for each language.
-	if *quick {
+	if tier.Current() < tier.Verify {
 		selected = stacks("psycopg")
 	}
 	skipIfEmpty(t, selected)

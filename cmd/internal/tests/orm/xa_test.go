@@ -1,5 +1,3 @@
-//go:build orm
-
 package orm
 
 import (
@@ -9,6 +7,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/operatortoken"
 )
 
@@ -20,7 +19,7 @@ func TestJavaXAResources(t *testing.T) {
 	must(t, installed.java)
 	current, tests := must(t, installed.decree), filepath.Join(installed.dir, "java")
 	testXAResources(t, current, tests, "surefire:test")
-	if *quick {
+	if tier.Current() < tier.Verify {
 		return
 	}
 	withReleasedLibrary(t, javaLibrary, func(t *testing.T, released string) {

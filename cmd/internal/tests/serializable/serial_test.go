@@ -5,13 +5,13 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
 
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var seed = flag.Uint64("serial.seed", testseed.Get(), "the seed of the transactions and faults")
@@ -20,10 +20,7 @@ const clients = 8
 
 // size returns how many transactions must commit, and the number of faults among them.
 func size() (commits, faults int) {
-	if os.Getenv("DECREE_TEST_FULL") == "1" {
-		return 20_000, 30
-	}
-	return 800, 3
+	return tier.Size(800, 800, 3000, 20_000), tier.Size(3, 3, 6, 30)
 }
 
 func TestSerializableParticipantsHaveNoCycles(t *testing.T) {

@@ -1,5 +1,5 @@
 // Package webui tests the web UI in Chromium against real nodes. The tests need a browser and bin/decree,
-// so run them with make page-test.
+// so run them with .ci/run web-ui.
 package webui
 
 import (

@@ -18,6 +18,7 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestPage(t *testing.T) {
@@ -312,9 +313,7 @@ func failover(t *testing.T, x *testCluster, browser ctx) {
 // The list must scroll through 100,000 transactions with only dozens of rows in the DOM, and without a
 // slow frame.
 func TestListScrollsThroughHundredThousandTransactions(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it takes a minute to fill")
-	}
+	tier.From(t, tier.Verify)
 	const many = 100_000
 	x := newTestCluster(t)
 	poll.Until(t, "a hundred thousand transactions", func() bool {

@@ -17,6 +17,7 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var pictures = flag.String("pictures", "", "write a picture of each state in each look into this directory")
@@ -55,7 +56,7 @@ func (g *gallery) at(name, hash string) {
 func (g *gallery) see(name string) {
 	g.t.Helper()
 	for _, l := range []look{desk, {width: 390, height: 844, phone: true, dark: true}, night, phone} {
-		if testing.Short() && l.dark != l.phone && *pictures == "" {
+		if tier.Current() < tier.Verify && l.dark != l.phone && *pictures == "" {
 			continue
 		}
 		scheme, kind := "light", "wide"

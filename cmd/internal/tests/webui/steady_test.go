@@ -12,6 +12,7 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestLiveUpdatesKeepClicksFocusAndSelection(t *testing.T) {
@@ -41,7 +42,7 @@ func TestLiveUpdatesKeepClicksFocusAndSelection(t *testing.T) {
 		document.querySelector("[aria-label='Resolve branch 2']").focus();
 	})()`)
 	minute, presses := 60, 40 // There is one update each second.
-	if testing.Short() {
+	if tier.Current() < tier.Verify {
 		minute, presses = 5, 5
 	}
 	updates(minute)

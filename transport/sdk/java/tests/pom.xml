@@ -11,7 +11,7 @@
   <groupId>io.github.decree-tx</groupId>
   <artifactId>decree-tests</artifactId>
   <version>1</version>
-  <description>The scenario program of the ORM suite, and the tests that need databases. Run them with "make orm-test".</description>
+  <description>The scenario program of the ORM suite, and the tests that need databases. The package cmd/internal/tests/orm runs them.</description>
 
   <properties>
     <java.version>25</java.version>

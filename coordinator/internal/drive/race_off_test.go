@@ -1,5 +1,0 @@
-//go:build !race
-
-package drive_test
-
-const raceDetector = false
