@@ -21,12 +21,13 @@ benchmark narayana 'transfers against Narayana on PostgreSQL, MariaDB and MySQL'
 benchmark overload 'this version and 0.4.0 under overload (five minutes)' bench -bench Overload -against 0.4.0
 benchmark history 'memory, disk, restarts and a new node after 10 million transactions' bench -bench History -benchtime 10000000x
 benchmark api "the leader's CPU time for each API" bench -bench LeaderCPU -benchtime 3s
-benchmark orm 'an order in each ORM against two plain commits' tests/orm -tags orm -bench Order -benchtime 5x
-benchmark spring 'Spring and JMS applications against Narayana' tests/orm -tags orm -bench 'Spring/./Two|JMS' -benchtime 9x -warm-up 40000
+benchmark orm 'an order in each ORM against two plain commits' tests/orm -bench Order -benchtime 5x
+benchmark spring 'Spring and JMS applications against Narayana' tests/orm -bench 'Spring/./Two|JMS' -benchtime 9x -warm-up 40000
 benchmark messages "a backlog of messages against each broker's client library" tests/messages -bench Drain
 benchmark reads 'what ten consistent reads a second cost the writers (one minute)' harness/banktest -bench ConsistentReads -benchtime 14x
 benchmark check "what the leader's check for lost commits costs (one minute)" harness/banktest -bench CommitCheck -benchtime 20x
 benchmark serializable 'what serializable participants cost (four minutes)' tests/serializable -bench Serializable -benchtime 20x
+benchmark drill 'a restore that adopts 100,000 forgotten commits, and then a million' tests/disasters -v -run Drill -drill.commits 100000 -drill.bulk 900000
 
 if [[ -n $what ]]; then
   echo "bench.sh: there is no benchmark '$what'; choose one of these:$listing" >&2
