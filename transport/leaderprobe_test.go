@@ -3,7 +3,6 @@ package transport
 import (
 	"context"
 	"fmt"
-	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -15,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/proxy"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
 )
@@ -28,33 +28,19 @@ type lossyLink struct {
 
 func newLossyLink(t *testing.T, to string) *lossyLink {
 	l := &lossyLink{}
-	var accepted atomic.Int32
-	l.Proxy = participanttest.NewProxyFunc(t, "tcp", to, func(_ context.Context, follower, leader net.Conn) {
-		first := accepted.Add(1) == 1
-		go l.carry(follower, leader, first)
-		l.carry(leader, follower, first)
-	})
-	return l
-}
-
-func (l *lossyLink) carry(from, to net.Conn, first bool) {
-	defer to.Close()
-	buffer := make([]byte, 1<<15)
-	for {
-		n, err := from.Read(buffer)
-		if err != nil {
-			return
-		}
-		if first {
+	network := proxy.New(t)
+	network.SetFilter(func(_ context.Context, c proxy.Chunk) proxy.Action {
+		if c.Conn == 1 {
 			l.stalled.RLock()
+			defer l.stalled.RUnlock()
 		}
-		if !l.dropping.Load() {
-			to.Write(buffer[:n])
+		if l.dropping.Load() {
+			return proxy.Drop
 		}
-		if first {
-			l.stalled.RUnlock()
-		}
-	}
+		return proxy.Forward
+	})
+	l.Proxy = network.Listen(to)
+	return l
 }
 
 // followerBehindLink returns a follower that has forwarded one submission over a link.

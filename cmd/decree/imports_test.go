@@ -68,6 +68,7 @@ var importRules = []importRule{
 	// Commands start throwaway servers too.
 	{"participants/participanttest/databases", "participants/loopback/ports"},
 	{"participants/participanttest/brokers", "participants/loopback/ports"},
+	{"participants/participanttest/proxy", "participants/participanttest"},
 	{"participants/internal/differential", ""},
 	{"participants/internal/oauth", "participants participants/http"},
 	{"participants/internal/rowhint", "participants participants/statements"},
@@ -148,7 +149,6 @@ var importRules = []importRule{
 	{"cmd/internal/bench/trivial", "participants"},
 	{"cmd/internal/harness/testcluster", "transport/client transport/api/... cmd/internal/localcluster"},
 	{"cmd/internal/harness/clitest", "participants/loopback/ports"},
-	{"cmd/internal/harness/slowlinks", "participants/participanttest"},
 	{"cmd/internal/harness/faults", "cmd/internal/localcluster"},
 	{"cmd/internal/harness/bank", "cmd/internal/localcluster cmd/internal/sqlaccounts transport/client transport/branch transport/api/... participants participants/kv participants/marker participants/participanttest/databases coordinator/linearizability"},
 	{"cmd/internal/harness/demo", "transport/client transport/api/... cmd/internal/harness/bank cmd/internal/harness/testcluster cmd/internal/localcluster"},

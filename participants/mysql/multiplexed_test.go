@@ -6,7 +6,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/proxy"
 )
 
 // A multiplexing proxy would spread a branch over several sessions. Registration rejects it before
@@ -15,7 +15,7 @@ func TestMultiplexingProxyIsRefused(t *testing.T) {
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)
-	through := "root@unix(" + databases.Multiplexer(t, socketOf(t, server)) + ")/" + b.database
+	through := "root@unix(" + proxy.Multiplexer(t, socketOf(t, server)) + ")/" + b.database
 	mustBeUnfit(t, b.registration(t, through, ""), "a proxy spreads", "point the DSN directly at the server")
 	if n := b.number(t, "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name LIKE 'decree%'"); n != 0 {
 		t.Errorf("%d tables were made", n)

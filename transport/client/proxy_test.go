@@ -21,6 +21,7 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 
+	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -71,10 +72,9 @@ func ends() []end {
 
 // proxy relays HTTP/2 frames between clients and a node, and interrupts the calls of one method.
 type proxy struct {
-	net.Listener
-	node, method string
-	at           cutPlace
-	with         end
+	method string
+	at     cutPlace
+	with   end
 
 	mu   sync.Mutex
 	left int // the number of calls still to interrupt
@@ -95,26 +95,15 @@ func (w *wire) write(kind http2.FrameType, flags http2.Flags, stream uint32, pay
 	w.conn.Write(append(binary.BigEndian.AppendUint32(head, stream), payload...))
 }
 
-func (p *proxy) serve() {
-	for {
-		in, err := p.Accept()
-		if err != nil {
-			return
+func (p *proxy) serve(_ context.Context, in, out net.Conn) {
+	r := &relay{proxy: p, client: &wire{conn: in}, node: &wire{conn: out}, calls: make(map[uint32]bool), cut: make(map[uint32]bool)}
+	r.path = hpack.NewDecoder(4096, func(f hpack.HeaderField) {
+		if f.Name == ":path" {
+			r.last = f.Value
 		}
-		out, err := net.Dial("tcp", p.node)
-		if err != nil {
-			in.Close()
-			continue
-		}
-		r := &relay{proxy: p, client: &wire{conn: in}, node: &wire{conn: out}, calls: make(map[uint32]bool), cut: make(map[uint32]bool)}
-		r.path = hpack.NewDecoder(4096, func(f hpack.HeaderField) {
-			if f.Name == ":path" {
-				r.last = f.Value
-			}
-		})
-		go r.requests()
-		go r.answers()
-	}
+	})
+	go r.requests()
+	r.answers()
 }
 
 // relay pairs a client's connection with a connection to the node.
@@ -241,9 +230,8 @@ func TestCallInterruptedByAProxyIsRetried(t *testing.T) {
 			for _, with := range ends() {
 				all.Go(func() {
 					where := fmt.Sprintf("%s, cut at %d by %s", of.name, at, with.name)
-					p, c := behind(t, nodes[0].addr)
-					p.method, p.at, p.with, p.left = of.method, at, with, 2
-					go p.serve()
+					p := &proxy{method: of.method, at: at, with: with, left: 2}
+					c := p.dial(t, nodes[0].addr)
 					r, err := of.call(soon(t), c)
 					if err != nil || r.Outcome != client.Committed {
 						t.Errorf("%s: %v, %v", where, r, err)
@@ -277,16 +265,13 @@ func TestTooLargeIsRefused(t *testing.T) {
 	}
 }
 
-// behind returns a proxy for a node, and a client that connects only to that proxy.
-func behind(t *testing.T, node string) (*proxy, *client.Client) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+// dial returns a client that reaches a node only through the proxy.
+func (p *proxy) dial(t *testing.T, node string) *client.Client {
+	address := participanttest.NewProxyFunc(t, "tcp", node, p.serve).Addr()
+	c, err := client.New(client.Config{Endpoints: []string{address}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := client.New(client.Config{Endpoints: []string{l.Addr().String()}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { c.Close(); l.Close() })
-	return &proxy{Listener: l, node: node}, c
+	t.Cleanup(func() { c.Close() })
+	return c
 }

@@ -18,10 +18,10 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/slowlinks"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/proxy"
 	"github.com/decree-tx/decree/transport/branch/decreepg"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -62,7 +62,7 @@ type transferServers struct {
 type transferWorld struct {
 	shop
 	engine    databases.Engine
-	links     *slowlinks.Network
+	links     *proxy.Network
 	submitter *client.Client
 	load      transferLoad
 	servers   [2]*databases.Server
@@ -73,7 +73,7 @@ type transferWorld struct {
 }
 
 func startTransferWorld(b *testing.B, servers transferServers, binary string) *transferWorld {
-	w := &transferWorld{engine: cmp.Or(servers.engine, databases.Postgres), links: slowlinks.New(b), commits: map[string]int{}, pools: map[string]*pgxpool.Pool{}}
+	w := &transferWorld{engine: cmp.Or(servers.engine, databases.Postgres), links: proxy.New(b), commits: map[string]int{}, pools: map[string]*pgxpool.Pool{}}
 	route := func(_, address string) (string, error) { return address, nil }
 	if servers.delay > 0 {
 		route = w.links.Proxy

@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/proxy"
 	"github.com/decree-tx/decree/transport/branch"
 	"github.com/decree-tx/decree/transport/branch/branchtest"
 	"github.com/decree-tx/decree/transport/branch/decreesql"
@@ -63,7 +64,7 @@ func TestMultiplexingProxyIsRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	config.Addr, config.InterpolateParams = databases.Multiplexer(t, config.Addr), true
+	config.Addr, config.InterpolateParams = proxy.Multiplexer(t, config.Addr), true
 	b, name := branchtest.Enlisted()
 	_, err = decreesql.Run(t.Context(), newDB(t, config.FormatDSN(), nil), b, kit.Sell("a"))
 	if err == nil || !strings.Contains(err.Error(), "a database proxy is spreading") {

@@ -180,7 +180,7 @@ func (w *world) startUnread(d disaster, nodes []*localcluster.Node, act func()) 
 	w.t.Helper()
 	setDown := func(down bool) {
 		for _, db := range w.databases() {
-			db.down.Store(down && d.has(unreachable) && slices.Contains(d.unread, db.name))
+			db.network.SetRefusing(down && d.has(unreachable) && slices.Contains(d.unread, db.name))
 		}
 	}
 	witnessed := w.rows()

@@ -4,13 +4,11 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"os/exec"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 
 	_ "github.com/jackc/pgx/v5/stdlib" // the driver of the application's pool
@@ -19,9 +17,9 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
-	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/proxy"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -51,8 +49,7 @@ type database struct {
 	name         string
 	server       *databases.Server
 	registration *decreev1.Participant
-	down         atomic.Bool                               // new connections are closed
-	drops        atomic.Pointer[func(request string) bool] // selects the requests that never arrive
+	network      *proxy.Network
 }
 
 func newWorld(t *testing.T, flags ...string) *world {
@@ -96,12 +93,11 @@ func (w *world) startServer(engine databases.Engine) (_ *databases.Server, addre
 }
 
 func (w *world) addDatabase(name string, server *databases.Server, address, pay string) *database {
-	d, dsn := &database{name: name, server: server}, w.Path(name+".dsn")
+	d, dsn := &database{name: name, server: server, network: proxy.New(w.t)}, w.Path(name+".dsn")
 	w.must(server.Create(w.t.Context(), name))
 	// There is no unique index, so only decree keeps an order from being paid twice.
 	w.query(d, "CREATE TABLE paid (name varchar(40)); CREATE TABLE sold AS SELECT 0 AS n")
-	proxy := participanttest.NewProxyFunc(w.t, "tcp", address, d.forward)
-	w.must(os.WriteFile(dsn, []byte(server.DSNAt(proxy.Addr(), name)), 0o600))
+	w.must(os.WriteFile(dsn, []byte(server.DSNAt(d.network.Route(address), name)), 0o600))
 	driver, statement := "mysql", map[string]any{"sql": pay, "params": []any{"name"}}
 	if server.Engine() == databases.Postgres {
 		driver = "postgres"
@@ -114,30 +110,14 @@ func (w *world) addDatabase(name string, server *databases.Server, address, pay 
 	return d
 }
 
-// forward serves one connection of the proxy.
-func (d *database) forward(_ context.Context, node, server net.Conn) {
-	if d.down.Load() {
-		node.Close()
-		server.Close()
-		return
-	}
-	var responses sync.WaitGroup
-	defer responses.Wait()
-	defer server.Close()
-	responses.Go(func() {
-		_, _ = io.Copy(node, server)
-		node.Close()
+// dropRequests silences each connection from the first request that drops selects.
+func (d *database) dropRequests(drops func(request string) bool) {
+	d.network.SetFilter(func(_ context.Context, c proxy.Chunk) proxy.Action {
+		if c.Request && drops(string(c.Data)) {
+			return proxy.Silence
+		}
+		return proxy.Forward
 	})
-	for buffer := make([]byte, 32<<10); ; {
-		n, err := node.Read(buffer)
-		if drops := d.drops.Load(); drops != nil && (*drops)(string(buffer[:n])) {
-			_, _ = io.Copy(io.Discard, node)
-			return
-		}
-		if _, writeErr := server.Write(buffer[:n]); err != nil || writeErr != nil {
-			return
-		}
-	}
 }
 
 func (w *world) databases() []*database { return []*database{w.orders, w.stock, w.billing} }

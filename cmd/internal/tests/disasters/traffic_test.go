@@ -149,7 +149,7 @@ func (w *world) stallBatch(at ...*database) {
 		return false
 	}
 	for _, d := range at {
-		d.drops.Store(&drops)
+		d.dropRequests(drops)
 	}
 	poll.Until(w.t, "the commit of a batch", stalled.Load)
 }
@@ -162,13 +162,13 @@ func (w *world) crash(stopTraffic func()) (half order) {
 	drops := func(request string) bool {
 		return strings.Contains(request, "XA COMMIT") && strings.Contains(request, keyHash)
 	}
-	w.billing.drops.Store(&drops)
+	w.billing.dropRequests(drops)
 	poll.NoError(w.t, half.key+" to commit", func() error { return w.pay(w.t.Context(), half, client.WaitDecision) })
 	w.awaitRow(w.orders, half)
 	w.killAll()
 	stopTraffic()
 	for _, d := range w.databases() {
-		d.drops.Store(nil)
+		d.network.SetFilter(nil)
 	}
 	if w.hasRow(w.billing, half) {
 		w.t.Fatalf("the proxy let the commit of %s through", half.key)

@@ -2,7 +2,6 @@ package kubernetes
 
 import (
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -14,6 +13,7 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 
 	"github.com/decree-tx/decree/fsm/support/async"
+	"github.com/decree-tx/decree/participants/participanttest/proxy"
 )
 
 const (
@@ -173,15 +173,9 @@ func forward(address string, target func() string) string {
 			in := must(l.Accept())
 			go func() {
 				defer in.Close()
-				out, err := net.Dial("tcp", target())
-				if err != nil {
-					return
+				if out, err := net.Dial("tcp", target()); err == nil {
+					proxy.Join(in, out)
 				}
-				go func() {
-					defer out.Close()
-					io.Copy(out, in)
-				}()
-				io.Copy(in, out)
 			}()
 		}
 	}()

@@ -1,16 +1,20 @@
 package messages
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"strconv"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/proxy"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -22,6 +26,9 @@ type load struct {
 	messages, keys int
 	body           json.RawMessage
 }
+
+// filler is the text of the benchmark's messages, which have 256 bytes with their quotes.
+var filler = strings.Repeat("x", 254)
 
 // BenchmarkDrain compares the rate at which decree drains a backlog with that of the broker's client
 // library. All of them reach the broker through the same proxy. It reports messages per second:
@@ -36,8 +43,8 @@ func BenchmarkDrain(b *testing.B) {
 	body := json.RawMessage(strconv.Quote(filler))
 	for _, driver := range drivers {
 		b.Run(driver.name, func(b *testing.B) {
-			network := newNetwork(b)
-			broker := driver.start(b, network.proxy)
+			network := proxy.New(b)
+			broker := driver.start(b, network.Route)
 			c := startCluster(b, driver.name, broker)
 			for _, scenario := range []struct {
 				name      string
@@ -49,7 +56,7 @@ func BenchmarkDrain(b *testing.B) {
 				{"1-key-20ms", load{300, 1, body}, 20 * time.Millisecond},
 			} {
 				b.Run(scenario.name, func(b *testing.B) {
-					network.roundTrip.Store(int64(scenario.roundTrip))
+					network.SetDelay(scenario.roundTrip)
 					l := scenario.load
 					var pause, decree, pipelined, perKey time.Duration
 					for b.Loop() {
@@ -88,10 +95,11 @@ func (l load) each(t testing.TB, goroutines int, f func(i int, key string) error
 	must(t, errors.Join(errs...))
 }
 
-func (l load) drain(c cluster, network *network) (pause, draining time.Duration) {
+func (l load) drain(c cluster, network *proxy.Network) (pause, draining time.Duration) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), poll.Timeout)
 	defer cancel()
-	network.cut()
+	network.SetRefusing(true)
+	network.Cut()
 	l.each(c.t, submitters, func(_ int, key string) error {
 		message := client.JSON(destination, map[string]any{"destination": destination, "key": key, "body": l.body})
 		result, err := c.Client.Submit(ctx, client.Transaction{Branches: []client.Branch{message}, Wait: client.WaitDecision})
@@ -103,11 +111,23 @@ func (l load) drain(c cluster, network *network) (pause, draining time.Duration)
 	if backlog := c.awaitBacklog(l.messages); backlog != l.messages {
 		c.t.Fatalf("the backlog is %d, want %d", backlog, l.messages)
 	}
+	var resumed atomic.Pointer[time.Time]
+	network.SetFilter(func(_ context.Context, c proxy.Chunk) proxy.Action {
+		if resumed.Load() == nil && concernsDestination(c.Data) {
+			resumed.CompareAndSwap(nil, new(time.Now()))
+		}
+		return proxy.Forward
+	})
 	restored := time.Now()
-	network.restore()
+	network.SetRefusing(false)
 	c.awaitBacklog(0)
-	resumed := *network.resumed.Load()
-	return resumed.Sub(restored), time.Since(resumed)
+	return resumed.Load().Sub(restored), time.Since(*resumed.Load())
+}
+
+// concernsDestination reports whether data names the destination or contains a benchmark's message.
+// Kafka's produce requests identify a topic only by its ID.
+func concernsDestination(data []byte) bool {
+	return bytes.Contains(data, []byte(destination)) || bytes.Contains(data, []byte(filler))
 }
 
 func (l load) pipeline(t testing.TB, publish publisher) time.Duration {

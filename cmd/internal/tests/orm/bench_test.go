@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/slowlinks"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/proxy"
 )
 
 // A load is one part of the benchmark.
@@ -34,7 +34,7 @@ var warmUpOrders = map[string]int{"node": 1000, "java": 1000, "python": 128, "go
 func BenchmarkOrder(b *testing.B) {
 	for _, l := range loads {
 		b.Run(l.name, func(b *testing.B) {
-			links := slowlinks.New(b)
+			links := proxy.New(b)
 			var config localcluster.Config
 			if l.delay > 0 {
 				config.Proxy = links.Proxy
@@ -51,7 +51,7 @@ func BenchmarkOrder(b *testing.B) {
 	}
 }
 
-func (l load) measure(b *testing.B, w *world, s stack, links *slowlinks.Network) {
+func (l load) measure(b *testing.B, w *world, s stack, links *proxy.Network) {
 	p := w.startPrograms(b, []stack{s}, false)[0]
 	millisecondsPerOrder := func(plain bool, count int) float64 {
 		return w.placeOrders(b, p, request{Plain: plain, Repeat: count, Clients: l.clients})

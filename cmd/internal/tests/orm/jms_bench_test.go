@@ -5,17 +5,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/slowlinks"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/proxy"
 )
 
 // BenchmarkJMS compares decree with Narayana for listeners that write a row and send a reply. Both use
 // pooled-jms and Agroal, and each has its own broker and database. Each iteration times a backlog on
 // both, so a change in the machine's load affects both. The figures are medians of the iterations.
 func BenchmarkJMS(b *testing.B) {
-	links := slowlinks.New(b)
+	links := proxy.New(b)
 	for _, delay := range []time.Duration{0, 5 * time.Millisecond} {
 		b.Run(map[bool]string{true: "Local", false: "Delayed"}[delay == 0], func(b *testing.B) {
 			var config localcluster.Config

@@ -4,7 +4,6 @@ package orm
 
 import (
 	"context"
-	"io"
 	"math/rand/v2"
 	"net"
 	"slices"
@@ -17,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/proxy"
 	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -104,13 +104,8 @@ func testJMSBalancer(t *testing.T, w *jmsWorld) {
 			if server, err = net.Dial("tcp", nodes[n]); err != nil {
 				return
 			}
-			defer server.Close()
 		}
-		go func() {
-			defer client.Close()
-			_, _ = io.Copy(client, server) // Both ends see the connection close.
-		}()
-		_, _ = io.Copy(server, client)
+		proxy.Join(client, server)
 	})
 	awaitReplies := func(want int) {
 		t.Helper()

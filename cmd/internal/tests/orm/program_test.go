@@ -172,7 +172,7 @@ type program struct {
 
 	// These are nil if the program connects to the nodes and databases directly.
 	tap         *tap
-	proxy       *proxy
+	proxy       *apiProxy
 	wires       []*wireProxy
 	cleanStates []string // of its connections after a plain transaction
 

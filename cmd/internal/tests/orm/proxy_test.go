@@ -20,9 +20,9 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 )
 
-// A proxy stands between one program and the nodes, over HTTP or gRPC. It has one address for each
-// node, and closes the program's connection when that node is down. newProxy sets all fields.
-type proxy struct {
+// An apiProxy stands between one program and the nodes, over HTTP or gRPC. It has one address for each
+// node, and closes the program's connection when that node is down. newAPIProxy sets all fields.
+type apiProxy struct {
 	ctx       context.Context
 	tap       *tap
 	transport *http.Transport
@@ -32,11 +32,11 @@ type proxy struct {
 
 type connKey struct{}
 
-func newProxy(t testing.TB, tap *tap, endpoints []string, grpc bool) *proxy {
+func newAPIProxy(t testing.TB, tap *tap, endpoints []string, grpc bool) *apiProxy {
 	var protocols http.Protocols
 	protocols.SetHTTP1(!grpc)
 	protocols.SetUnencryptedHTTP2(grpc)
-	p := &proxy{ctx: t.Context(), tap: tap, transport: &http.Transport{Protocols: &protocols}}
+	p := &apiProxy{ctx: t.Context(), tap: tap, transport: &http.Transport{Protocols: &protocols}}
 	t.Cleanup(p.close)
 	for _, node := range endpoints {
 		server := httptest.NewUnstartedServer(&httputil.ReverseProxy{
@@ -59,7 +59,7 @@ func newProxy(t testing.TB, tap *tap, endpoints []string, grpc bool) *proxy {
 }
 
 // close ends the program's connections and refuses new ones.
-func (p *proxy) close() {
+func (p *apiProxy) close() {
 	for _, server := range p.servers {
 		_ = server.Config.Close() // it may be closed already
 	}
@@ -72,7 +72,7 @@ var (
 )
 
 // RoundTrip forwards one call as the tap decides.
-func (p *proxy) RoundTrip(r *http.Request) (*http.Response, error) {
+func (p *apiProxy) RoundTrip(r *http.Request) (*http.Response, error) {
 	// The path ends in ":commit" over HTTP and in "/Commit" over gRPC.
 	call := strings.ToLower(r.URL.Path[strings.LastIndexAny(r.URL.Path, ":/")+1:])
 	if !slices.Contains([]string{"begin", "enlist", "commit", "abort", "recover", "acknowledge"}, call) {

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/slowlinks"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/proxy"
 )
 
 // springWarmUp is the number of requests to a route before it is timed. HotSpot's optimizing compiler
@@ -24,7 +24,7 @@ func BenchmarkSpring(b *testing.B) {
 	jars := map[string]string{"decree": installed.buildSpringShop(b, "decree"), "narayana": installed.buildSpringShop(b, "narayana")}
 	for _, delays := range [][]time.Duration{{0}, {time.Millisecond, 5 * time.Millisecond}} {
 		b.Run(map[bool]string{true: "Local", false: "Delayed"}[delays[0] == 0], func(b *testing.B) {
-			links := slowlinks.New(b)
+			links := proxy.New(b)
 			var config localcluster.Config
 			if delays[0] > 0 {
 				config.Proxy = links.Proxy

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os/exec"
 	"path/filepath"
@@ -20,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/proxy"
 	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -35,8 +35,9 @@ func TestSpringExample(t *testing.T) {
 		}
 		t.Run(manager, func(t *testing.T) {
 			jar := installed.buildSpringShop(t, manager)
-			links := &commitDropper{t: t}
-			w := startWorld(t, databases.Postgres, localcluster.Config{Nodes: 1, Proxy: links.proxy})
+			links, dropper := proxy.New(t), &commitDropper{}
+			links.SetFilter(dropper.filter)
+			w := startWorld(t, databases.Postgres, localcluster.Config{Nodes: 1, Proxy: links.Proxy})
 			shop := startSpringShop(t, w, jar, nil)
 			if manager == "decree" {
 				testSpringCheckout(t, w, shop)
@@ -55,13 +56,13 @@ func TestSpringExample(t *testing.T) {
 			}
 			check(t, wantRows(1, 1))
 
-			links.armed.Store(true)
+			dropper.armed.Store(true)
 			response := make(chan error, 1)
 			go func() { response <- shop.post("/orders", 250) }()
 			eventually(t, "the first of the two commits", func() error { return wantRows(1, 2) })
 			shop.kill()
 			<-response
-			links.armed.Store(false)
+			dropper.armed.Store(false)
 
 			if manager == "decree" {
 				eventually(t, "decree to finish the transaction", func() error { return wantRows(2, 2) })
@@ -98,29 +99,14 @@ func testSpringCheckout(t *testing.T, w *world, shop *springShop) {
 }
 
 // A commitDropper, while it is armed, lets one COMMIT PREPARED through and discards the others.
-type commitDropper struct {
-	t             testing.TB
-	armed, passed atomic.Bool
-}
+type commitDropper struct{ armed, passed atomic.Bool }
 
-// proxy is a localcluster.Config.Proxy.
-func (d *commitDropper) proxy(_, address string) (string, error) {
-	return relay(d.t, address, func(ctx context.Context, client, server net.Conn) {
-		go func() {
-			defer client.Close()
-			_, _ = io.Copy(client, server) // Both ends see the connection close.
-		}()
-		for buffer := make([]byte, 64<<10); ; {
-			n, err := client.Read(buffer)
-			if err == nil && d.armed.Load() && bytes.Contains(buffer[:n], []byte("COMMIT PREPARED")) && d.passed.Swap(true) {
-				_ = poll.Wait(ctx, "the application's death", func() (bool, error) { return !d.armed.Load(), nil })
-				return
-			}
-			if err != nil || write(server, buffer[:n]) != nil {
-				return
-			}
-		}
-	}), nil
+func (d *commitDropper) filter(ctx context.Context, c proxy.Chunk) proxy.Action {
+	if c.Request && d.armed.Load() && bytes.Contains(c.Data, []byte("COMMIT PREPARED")) && d.passed.Swap(true) {
+		_ = poll.Wait(ctx, "the application's death", func() (bool, error) { return !d.armed.Load(), nil })
+		return proxy.Close
+	}
+	return proxy.Forward
 }
 
 func (d *database) count(t testing.TB, table string) (n int64) {

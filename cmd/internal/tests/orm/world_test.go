@@ -191,7 +191,7 @@ func (w *world) newProgram(t testing.TB, s stack, proxied bool) *program {
 	}
 	if proxied {
 		p.tap = &tap{}
-		p.proxy = newProxy(t, p.tap, endpoints, s.grpc)
+		p.proxy = newAPIProxy(t, p.tap, endpoints, s.grpc)
 		endpoints = p.proxy.addresses
 	}
 	list := strings.Join(endpoints, ",")

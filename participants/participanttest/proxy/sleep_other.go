@@ -1,6 +1,6 @@
 //go:build !linux
 
-package slowlinks
+package proxy
 
 import "time"
 

@@ -1,57 +1,32 @@
-package databases
+package proxy
 
 import (
+	"context"
 	"io"
 	"net"
-	"os"
-	"path/filepath"
+	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest"
 )
 
 // Multiplexer starts a proxy in front of a MariaDB or MySQL socket that alternates each client's
 // commands between two sessions. It supports only accounts without a password. It returns the
 // proxy's socket, which is removed when the test ends.
-func Multiplexer(t TB, server string) (socket string) {
+func Multiplexer(t testing.TB, server string) (socket string) {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "proxy-")
-	if err != nil {
-		t.Fatalf("%v", err)
-	}
-	socket = filepath.Join(dir, "proxy.sock")
-	listener, err := net.Listen("unix", socket)
-	if err != nil {
-		t.Fatalf("%v", err)
-	}
-	t.Cleanup(func() {
-		listener.Close() // the test is over
-		os.RemoveAll(dir)
-	})
-	go func() {
-		for {
-			client, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			go func() {
-				multiplex(client, server) // it ends with the connection
-				client.Close()
-			}()
+	return participanttest.NewProxyFunc(t, "unix", server, func(_ context.Context, client, first net.Conn) {
+		second, err := net.Dial("unix", server)
+		if err != nil {
+			return
 		}
-	}()
-	return socket
+		defer second.Close()
+		_ = multiplex(client, [2]net.Conn{first, second}) // It ends with the connection.
+	}).Addr()
 }
 
 // multiplex serves one client. The client waits for each response before it sends another command,
 // so responses cannot interleave.
-func multiplex(client net.Conn, server string) error {
-	var sessions [2]net.Conn
-	for i := range sessions {
-		conn, err := net.Dial("unix", server)
-		if err != nil {
-			return err
-		}
-		defer conn.Close()
-		sessions[i] = conn
-	}
+func multiplex(client net.Conn, sessions [2]net.Conn) error {
 	// The login has no password, so the same packet works for both sessions.
 	if err := pass(client, sessions[0]); err != nil {
 		return err

@@ -1,4 +1,4 @@
-package slowlinks
+package proxy
 
 import (
 	"os"
