@@ -38,17 +38,7 @@ func TestMain(m *testing.M) {
 	os.Exit(testcluster.Main(&binary, func() int { return databases.Run(m) }))
 }
 
-// buildLab builds decree-lab beside binary. Most tests do not need it.
-var buildLab = sync.OnceValues(func() (string, error) { return testcluster.BuildLab(filepath.Dir(binary)) })
-
-func lab(t *testing.T) string {
-	t.Helper()
-	path, err := buildLab()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return path
-}
+func lab(t *testing.T) string { return testcluster.Binary(t, testcluster.Lab, testcluster.Release) }
 
 // short returns the configuration for a run of a few seconds.
 func short(t *testing.T, out *testcluster.Transcript) Config {

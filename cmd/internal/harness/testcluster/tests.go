@@ -4,12 +4,7 @@ package testcluster
 
 import (
 	"context"
-	"flag"
-	"fmt"
-	"os"
 	"os/exec"
-	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 )
@@ -21,49 +16,11 @@ type TB interface {
 	Context() context.Context
 }
 
-// Build compiles cmd/decree into a directory, with flags such as -race, and returns the
-// binary's path. Without -race it is built as a release is.
-func Build(dir string, flags ...string) (string, error) { return buildProgram("decree", dir, flags) }
-
-// BuildLab compiles cmd/decree-lab into a directory, and returns the binary's path.
-func BuildLab(dir string) (string, error) { return buildProgram("decree-lab", dir, nil) }
-
-func buildProgram(name, dir string, flags []string) (string, error) {
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return "", err
-	}
-	path := filepath.Join(dir, name)
-	build := exec.Command("go", slices.Concat([]string{"build", "-trimpath", "-ldflags=-s", "-o", path}, flags, []string{"github.com/decree-tx/decree/cmd/" + name})...) // flags are the tests'
-	if !slices.Contains(flags, "-race") {
-		build.Env = append(os.Environ(), "CGO_ENABLED=0")
-		// go build skips the link if its output is up to date, so start from the result of "make build",
-		// if there is one.
-		const seed = `cp "$(go list -m -f '{{.Dir}}' github.com/decree-tx/decree)/bin/$1" "$0"`
-		_ = exec.Command("sh", "-c", seed, path, name).Run()
-	}
-	if out, err := build.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("go build %v: %w\n%s", flags, err, out)
-	}
-	return path, nil
-}
-
-// Main builds a release binary, runs the package's tests and returns their exit code. It skips all
-// of them under -short.
-func Main(binary *string, run func() int) int {
-	if flag.Parse(); flag.Lookup("test.short").Value.String() == "true" {
-		fmt.Println("nothing here is short")
-		return 0
-	}
-	dir, err := os.MkdirTemp("", "decree-test-")
-	if err == nil {
-		defer os.RemoveAll(dir)
-		*binary, err = Build(dir)
-	}
+func must(t TB, err error) {
+	t.Helper()
 	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
+		t.Fatal(err)
 	}
-	return run()
 }
 
 // Transcript records a command's output. It is safe for concurrent use.

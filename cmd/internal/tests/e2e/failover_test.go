@@ -40,10 +40,7 @@ func TestLeaderFailsAtEachStep(t *testing.T) {
 // An interrupted or killed "decree-lab chaos" must leave no directory or mount behind.
 func TestChaosLeavesNothing(t *testing.T) {
 	binary := build(t, "failpoints")
-	lab, err := testcluster.BuildLab(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	lab := testcluster.Binary(t, testcluster.Lab, testcluster.Release)
 	for _, s := range []syscall.Signal{syscall.SIGINT, syscall.SIGKILL} {
 		t.Run(s.String(), func(t *testing.T) {
 			dir := t.TempDir()

@@ -24,24 +24,18 @@ import (
 // hangTimeout bounds a wait for an event. It only detects a hang.
 const hangTimeout = poll.Timeout
 
-// build compiles cmd/decree with the tags, once for each set of them.
-func build(t testing.TB, tags string) string {
+// build returns the binary of cmd/decree with a build tag, which is "failpoints" or empty.
+func build(t testing.TB, tag string) string {
 	t.Helper()
 	tier.From(t, tier.CI)
-	builds.Lock()
-	defer builds.Unlock()
-	if path, ok := builds.done[tags]; ok {
-		return path
+	variant, known := map[string]testcluster.Variant{"": testcluster.Release, "failpoints": testcluster.Failpoints}[tag]
+	if !known {
+		t.Fatalf("no variant of decree has the build tag %q", tag)
 	}
-	flags := []string{"-tags", tags}
-	path, err := testcluster.Build(filepath.Join(builds.dir, "with-"+strings.ReplaceAll(tags, ",", "-")), flags...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	builds.done[tags] = path
-	return path
+	return testcluster.Binary(t, testcluster.Decree, variant)
 }
 
+// builds has the binaries of earlier releases, by commit.
 var builds = struct {
 	sync.Mutex
 	dir  string

@@ -16,12 +16,7 @@ import (
 // step from the tier verify on. The nodes and participants are always built with the race detector.
 func TestFailoverHasNoDataRace(t *testing.T) {
 	tier.From(t, tier.CI)
-	t.Setenv("CGO_ENABLED", "1") // The race detector requires cgo.
-	// These are the race_flags of scripts/test.sh. Any other flags would compile every dependency again.
-	binary, err := testcluster.Build(t.TempDir(), "-race", "-tags=failpoints,pebblegozstd", "-gcflags=all=-dwarf=false -l", "-gcflags=std=-dwarf=false")
-	if err != nil {
-		t.Fatal(err)
-	}
+	binary := testcluster.Binary(t, testcluster.Decree, testcluster.Failpoints|testcluster.Race)
 	// Most processes are killed, so their exit codes say nothing. Each writes its reports to a file
 	// in this directory as soon as it finds a race.
 	reports := t.TempDir()

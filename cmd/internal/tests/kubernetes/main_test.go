@@ -65,7 +65,8 @@ func runIsolated(t *testing.T) {
 	for _, version := range []string{oldVersion, stopAllVersion} {
 		releases.Build(t, repository(), version, filepath.Join(dir, version), "")
 	}
-	must(testcluster.Build(filepath.Join(dir, "new")))
+	// The containers get hard links, so the binary must be on their file system.
+	sh(`mkdir "$1"; cp "$2" "$1"`, filepath.Join(dir, "new"), testcluster.Binary(t, testcluster.Decree, testcluster.Release))
 	// The shell stays as process 1 to reap orphans.
 	cmd := exec.Command("setpriv", "--pdeathsig=KILL", "unshare", "--net", "--pid", "--mount-proc", "--kill-child", "sh", "-c", `"$@"; exit`, "sh", os.Args[0], "-test.v")
 	for _, name := range []string{"test.run", "test.parallel"} {

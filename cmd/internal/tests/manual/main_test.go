@@ -2,7 +2,6 @@ package manual
 
 import (
 	"os"
-	"sync"
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
@@ -10,20 +9,11 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
-func TestMain(m *testing.M) { os.Exit(clitest.Suite{M: m, Dir: &buildDir}.Run()) }
-
-var (
-	buildDir  string // set once by TestMain
-	buildOnce = sync.OnceValues(func() (string, error) { return testcluster.Build(buildDir) })
-)
+func TestMain(m *testing.M) { os.Exit(clitest.Suite{M: m}.Run()) }
 
 // build returns the path of the decree binary, which is compiled on first use.
 func build(t testing.TB) string {
 	t.Helper()
 	tier.From(t, tier.CI)
-	path, err := buildOnce()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return path
+	return testcluster.Binary(t, testcluster.Decree, testcluster.Release)
 }

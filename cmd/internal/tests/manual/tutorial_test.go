@@ -154,9 +154,7 @@ func TestReadmeShowsTheDemosOutput(t *testing.T) {
 	_, shown, _ := strings.Cut(string(page), "```text\n")
 	shown, _, found := strings.Cut(shown, "```")
 	term := newTerminal(t)
-	if _, err := testcluster.BuildLab(filepath.Join(term.dir, "bin")); err != nil {
-		t.Fatal(err)
-	}
+	term.mustRun(fmt.Sprintf("ln -s %q bin", testcluster.Binary(t, testcluster.Lab, testcluster.Release)))
 	got, exit := term.run("make demo")
 	if !found || exit != 0 || !strings.Contains(strings.ReplaceAll(got, "\n  ", "\n"), shown) {
 		t.Errorf("make demo exited with code %d and printed:\n%s\nThe README shows:\n%s", exit, got, shown)

@@ -13,13 +13,14 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/client"
 )
 
-const consumerExample = "../../../../transport/examples/consumer"
+const consumerExample = "transport/examples/consumer"
 
 // The example consumer reads the whole stream twice, as if its acknowledgements had been lost, and
 // decree's leader is killed in between.
@@ -41,10 +42,7 @@ func TestExampleConsumerAppliesEachMessageOnce(t *testing.T) {
 		must(t, err)
 		must(t, c.Register(t.Context(), bank.Registration()))
 	}
-	program := c.Path("consumer")
-	if output, err := exec.Command("go", "build", "-ldflags=-s", "-o", program, consumerExample).CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, output)
-	}
+	program := testcluster.Binary(t, consumerExample, testcluster.Release)
 	c.deposit("bank-a", "alice", 100)
 
 	messages := []struct {
@@ -111,7 +109,7 @@ func (c cluster) deposit(bank, account string, amount int) string {
 func TestManualQuotesExampleConsumer(t *testing.T) {
 	page, err := os.ReadFile("../../../../docs/build/messages.md")
 	must(t, err)
-	source, err := os.ReadFile(consumerExample + "/main.go")
+	source, err := os.ReadFile("../../../../" + consumerExample + "/main.go")
 	must(t, err)
 	quotes := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(string(page), -1)
 	if len(quotes) == 0 {

@@ -77,7 +77,7 @@ func newInstallation(checkout, dir string) *installation {
 		if *decreeBinary != "" {
 			return *decreeBinary, nil
 		}
-		return testcluster.Build(dir)
+		return testcluster.Build(testcluster.Decree, testcluster.Release)
 	})
 	in.mysql = sync.OnceValues(in.installMySQL)
 	in.pgbouncer = sync.OnceValues(func() (string, error) {
@@ -131,8 +131,7 @@ func (in *installation) installMySQL() (string, error) {
 }
 
 func (in *installation) buildGo() (launcher, error) {
-	binary := filepath.Join(in.dir, "goapp")
-	_, err := run(filepath.Join(in.checkout, "cmd/internal/tests/orm/goapp"), []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-ldflags=-s", "-o", binary, ".")
+	binary, err := testcluster.Build("cmd/internal/tests/orm/goapp", testcluster.Release)
 	return launcher{args: []string{binary}}, err
 }
 

@@ -1,4 +1,4 @@
-// Package webui tests the web UI in Chromium against real nodes. The tests need a browser and bin/decree,
+// Package webui tests the web UI in Chromium against real nodes. The tests need a browser,
 // so run them with .ci/run web-ui.
 package webui
 
@@ -16,6 +16,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/access"
@@ -25,19 +26,14 @@ import (
 // root is the top of the repository.
 const root = "../../../.."
 
-// decreeBinary returns DECREE_BIN, or else the path of bin/decree.
+// decreeBinary returns DECREE_BIN, or else a release build of this checkout.
 func decreeBinary(t testing.TB) string {
 	path := os.Getenv("DECREE_BIN")
 	if path == "" {
-		path = root + "/bin/decree"
+		return testcluster.Binary(t, testcluster.Decree, testcluster.Release)
 	}
 	path, err := filepath.Abs(path)
-	if err == nil {
-		_, err = os.Stat(path)
-	}
-	if err != nil {
-		t.Fatalf("%v: build it with make build", err)
-	}
+	must(t, err)
 	return path
 }
 

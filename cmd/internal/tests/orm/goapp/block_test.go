@@ -26,10 +26,6 @@ import (
 var binary string // set once by TestMain
 
 func TestMain(m *testing.M) {
-	// The server must be built in the main module, because this one lacks its dependencies.
-	if err := os.Chdir("../../../../.."); err != nil {
-		panic(err)
-	}
 	os.Exit(testcluster.Main(&binary, func() int { return databases.Run(m) }))
 }
 
