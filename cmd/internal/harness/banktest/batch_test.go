@@ -11,9 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/types/known/structpb"
-
 	"github.com/decree-tx/decree/cmd/internal/harness/faults"
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
@@ -133,9 +132,8 @@ func startBatchedBank(t *testing.T, hot databases.Engine) *batchedBank {
 		b.must(b.servers[i].Create(t.Context(), "bank"))
 		b.must(b.servers[i].Exec(t.Context(), "bank", fmt.Sprintf(schema, accounts-1, balance)))
 		b.must(os.WriteFile(secret, []byte(b.servers[i].DSN("bank")), 0o600))
-		config, err := structpb.NewStruct(map[string]any{"dsn": "file:" + secret, "catalogue": catalogue})
-		b.must(err)
-		_, err = b.Cluster.Admin.PutParticipant(t.Context(), &decreev1.Participant{Name: name, Driver: driver, Config: config})
+		registration := testcluster.Registration(t, name, driver, map[string]any{"dsn": "file:" + secret, "catalogue": catalogue})
+		_, err := b.Cluster.Admin.PutParticipant(t.Context(), registration)
 		b.must(err)
 	}
 	return b

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -36,17 +37,8 @@ type commitCount struct {
 func startTestBank(t testing.TB, accounts int) *testBank {
 	b := &testBank{t: t, Bank: &bank.Bank{Accounts: accounts, Balance: balance, Timeout: poll.Timeout, Ledger: &bank.Ledger{}}}
 	b.answers.Store(new(commitCount))
-	supervisor, err := localcluster.New(binary, t.TempDir())
-	b.must(err)
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(supervisor.Logs())
-		}
-		b.must(supervisor.Close())
-	})
 	// A node that is paused during a write would otherwise conclude that its disk hangs, and exit.
-	b.Cluster, err = supervisor.StartCluster(localcluster.Config{Args: []string{"--store-timeout", poll.Timeout.String()}})
-	b.must(err)
+	b.Cluster = testcluster.Start(t, binary, localcluster.Config{Args: []string{"--store-timeout", poll.Timeout.String()}})
 	return b
 }
 
@@ -91,11 +83,7 @@ func (b *testBank) awaitCommits() {
 // awaitLeader waits until a node other than except leads in a later epoch than after.
 func (b *testBank) awaitLeader(after uint64, except *localcluster.Node) (*localcluster.Node, uint64) {
 	b.t.Helper()
-	ctx, cancel := context.WithTimeout(b.t.Context(), poll.Timeout)
-	defer cancel()
-	leader, epoch, err := b.Cluster.AwaitLeader(ctx, after, except)
-	b.must(err)
-	return leader, epoch
+	return testcluster.NextLeader(b.t, b.Cluster, after, except)
 }
 
 // awaitSettled waits until every node has finished all transactions and nothing is prepared.

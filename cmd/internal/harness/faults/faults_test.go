@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -120,21 +121,14 @@ func write(path string) error {
 // supervise is the supervisor of a test's small processes.
 func supervise(t *testing.T) *localcluster.Supervisor {
 	t.Helper()
-	s, err := localcluster.New(os.Args[0], "")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(s.Logs())
-		}
-		if err := s.Close(); err != nil {
-			t.Error(err)
-		}
-		if mounts := mountsBelow(t, s.Dir()); mounts != "" {
+	var dir string
+	t.Cleanup(func() { // This runs after the supervisor has been closed.
+		if mounts := mountsBelow(t, dir); dir != "" && mounts != "" {
 			t.Errorf("still mounted: %s", mounts)
 		}
 	})
+	s := testcluster.Supervise(t, os.Args[0])
+	dir = s.Dir()
 	return s
 }
 

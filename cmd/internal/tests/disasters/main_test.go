@@ -6,13 +6,11 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"strings"
 	"sync"
 	"testing"
 
 	_ "github.com/jackc/pgx/v5/stdlib" // the driver of the application's pool
-	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
@@ -56,20 +54,12 @@ func newWorld(t *testing.T, flags ...string) *world {
 	w := &world{t: t, txids: map[order]string{}}
 	postgres, postgresAddress := w.startServer(databases.Postgres)
 	maria, mariaAddress := w.startServer(databases.MariaDB)
-	s, err := localcluster.New(binary, "")
-	w.must(err)
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(s.Logs())
-		}
-		w.must(s.Close())
-	})
-	w.Cluster, err = s.StartCluster(localcluster.Config{Args: append(flags, "--auto-admit")})
-	w.must(err)
+	w.Cluster = testcluster.Start(t, binary, localcluster.Config{Args: append(flags, "--auto-admit")})
 	w.orders = w.addDatabase("orders", postgres, postgresAddress, insertSQL)
 	// The hot row makes batches the faster way, so that decree keeps using them.
 	w.stock = w.addDatabase("stock", postgres, postgresAddress, "WITH hot AS (UPDATE sold SET n = n + 1) "+insertSQL)
 	w.billing = w.addDatabase("billing", maria, mariaAddress, "INSERT INTO paid VALUES (?)")
+	var err error
 	w.pool, err = sql.Open("pgx", postgres.DSN(w.orders.name))
 	w.must(err)
 	w.pool.SetMaxIdleConns(clients)
@@ -102,10 +92,8 @@ func (w *world) addDatabase(name string, server *databases.Server, address, pay 
 	if server.Engine() == databases.Postgres {
 		driver = "postgres"
 	}
-	config, err := structpb.NewStruct(map[string]any{"dsn": "file:" + dsn, "catalogue": map[string]any{"pay": statement}})
-	w.must(err)
-	d.registration = &decreev1.Participant{Name: name, Driver: driver, Config: config}
-	_, err = w.Admin.PutParticipant(w.context(), d.registration)
+	d.registration = testcluster.Registration(w.t, name, driver, map[string]any{"dsn": "file:" + dsn, "catalogue": map[string]any{"pay": statement}})
+	_, err := w.Admin.PutParticipant(w.context(), d.registration)
 	w.must(err)
 	return d
 }
@@ -144,9 +132,7 @@ func (w *world) decree(args ...string) {
 
 func (w *world) tryDecree(args ...string) error {
 	w.commands++
-	cmd := exec.CommandContext(w.context(), binary, args...)
-	cmd.Env = append(localcluster.Environment(), "DECREE_ENDPOINTS="+strings.Join(w.Endpoints(), ","))
-	if out, err := cmd.CombinedOutput(); err != nil {
+	if out, err := testcluster.Command(w.context(), w.Cluster, binary, args...).CombinedOutput(); err != nil {
 		err = fmt.Errorf("decree %s: %w\n%s", strings.Join(args, " "), err, out)
 		w.t.Log(err)
 		return err
@@ -154,12 +140,7 @@ func (w *world) tryDecree(args ...string) error {
 	return nil
 }
 
-func (w *world) leader() *localcluster.Node {
-	w.t.Helper()
-	leader, _, err := w.AwaitLeader(w.context(), 0, nil)
-	w.must(err)
-	return leader
-}
+func (w *world) leader() *localcluster.Node { return testcluster.Leader(w.t, w.Cluster) }
 
 // logged returns the lines of all nodes' logs that contain a text.
 func (w *world) logged(text string) (lines []string) {

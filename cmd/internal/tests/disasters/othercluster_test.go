@@ -6,27 +6,21 @@ import (
 	"strings"
 	"time"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 // startOther starts a second cluster with the same node IDs, which ends with the test.
 func (w *world) startOther(cfg localcluster.Config) *localcluster.Cluster {
-	s, err := localcluster.New(binary, "")
-	w.must(err)
-	w.t.Cleanup(func() {
-		if w.t.Failed() {
-			w.t.Log("the other cluster:", s.Logs())
-		}
-		w.must(s.Close())
-	})
+	s := testcluster.Supervise(w.t, binary)
 	// With a CA of its own, a copy cannot join the Raft nodes at its stored addresses.
+	var err error
 	cfg.Certs, err = s.NewCertificates(time.Hour)
 	w.must(err)
 	other, err := s.StartCluster(cfg)
 	w.must(err)
-	_, _, err = other.AwaitLeader(w.context(), 0, nil)
-	w.must(err)
+	testcluster.Leader(w.t, other)
 	return other
 }
 

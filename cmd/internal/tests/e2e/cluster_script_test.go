@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -32,13 +33,10 @@ func newScripted(t *testing.T) *scripted {
 		if pids, err := filepath.Glob(filepath.Join(s.dir, "*.pid")); err != nil || len(pids) > 0 {
 			t.Errorf("pid files are left: %v (%v)", pids, err)
 		}
-		processes, err := exec.Command("ps", "-e", "-o", "args=").Output()
-		if err != nil || strings.Contains(string(processes), s.dir) {
-			t.Errorf("something still runs (%v)", err)
-		}
 		if t.Failed() {
 			t.Log(localcluster.Logs(s.dir))
 		}
+		testcluster.MustBeOver(t, s.dir)
 	})
 	return s
 }

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/localcluster"
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -140,18 +140,7 @@ func TestComposeCommands(t *testing.T) {
 	if err != nil {
 		t.Skip("containers are imitated with env(1)")
 	}
-	containers, err := localcluster.New(env, t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(containers.Logs())
-		}
-		if err := containers.Close(); err != nil {
-			t.Error(err)
-		}
-	})
+	containers := testcluster.Supervise(t, env)
 	network := composeNetwork{services: compose.Services, taken: map[string]string{}}
 	if network.free, err = ports.Free(12); err != nil {
 		t.Fatal(err)

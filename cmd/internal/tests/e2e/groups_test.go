@@ -23,6 +23,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/fsm/group"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
@@ -73,16 +74,7 @@ func startGroups(t *testing.T) *groupClusters {
 			t.Fatal(err)
 		}
 	}
-	s, err := localcluster.New(build(t, ""), t.TempDir())
-	must(err)
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(s.Logs())
-		}
-		if err := s.Close(); err != nil {
-			t.Error(err)
-		}
-	})
+	s := testcluster.Supervise(t, build(t, ""))
 	g := &groupClusters{t: t, outcomes: map[string]client.Outcome{}, balances: map[string]int{}}
 	var cfg client.GroupsConfig
 	for n := range groupCount {
@@ -91,6 +83,7 @@ func startGroups(t *testing.T) *groupClusters {
 		g.clusters = append(g.clusters, cluster)
 		cfg.Clusters = append(cfg.Clusters, cluster.ClientConfig(client.Security{}))
 	}
+	var err error
 	g.groups, err = client.NewGroups(cfg)
 	must(err)
 	s.OnClose(g.groups.Close)
@@ -189,11 +182,8 @@ func (g *groupClusters) progress() {
 // killLeader kills a group's leader and returns it.
 func (g *groupClusters) killLeader(n int) *localcluster.Node {
 	g.t.Helper()
-	leader, _, err := g.clusters[n].AwaitLeader(g.ctx(), 0, nil)
-	if err == nil {
-		err = leader.Kill()
-	}
-	if err != nil {
+	leader := testcluster.Leader(g.t, g.clusters[n])
+	if err := leader.Kill(); err != nil {
 		g.t.Fatal(err)
 	}
 	return leader

@@ -85,17 +85,8 @@ func startClusterOf(t testing.TB, cfg localcluster.Config) *testCluster {
 // startClusterFrom is startClusterOf with another binary with failpoints, such as a release's.
 func startClusterFrom(t testing.TB, binary string, cfg localcluster.Config) *testCluster {
 	t.Helper()
-	c := &testCluster{t: t, banks: map[string]*localcluster.Participant{}}
-	s, err := localcluster.New(binary, t.TempDir())
-	c.must(err)
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(s.Logs())
-		}
-		if err := s.Close(); err != nil {
-			t.Error(err)
-		}
-	})
+	c := &testCluster{t: t}
+	s := testcluster.Supervise(t, binary)
 	if cfg.Binary == "" {
 		env := cfg.Env
 		cfg.Env = func(id string) (all []string) {
@@ -107,15 +98,10 @@ func startClusterFrom(t testing.TB, binary string, cfg localcluster.Config) *tes
 			return append(all, "DECREE_FAILPOINT_DIR="+dir)
 		}
 	}
+	var err error
 	c.Cluster, err = s.StartCluster(cfg)
 	c.must(err)
-	ctx, cancel := context.WithTimeout(context.Background(), hangTimeout)
-	defer cancel()
-	for _, name := range []string{"bank-a", "bank-b"} {
-		c.banks[name], err = c.StartParticipant(name, "participant", "kv", "--path", c.Path(name+".db"))
-		c.must(err)
-		c.must(c.Register(ctx, c.banks[name].Registration()))
-	}
+	c.banks = testcluster.StartKV(t, c.Cluster, "bank-a", "bank-b")
 	return c
 }
 
@@ -210,11 +196,7 @@ func (c *testCluster) release(n *localcluster.Node, step string) {
 // leader waits until a node other than except leads in an epoch past after.
 func (c *testCluster) leader(after uint64, except *localcluster.Node) (*localcluster.Node, uint64) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), hangTimeout)
-	defer cancel()
-	leader, epoch, err := c.AwaitLeader(ctx, after, except)
-	c.must(err)
-	return leader, epoch
+	return testcluster.NextLeader(c.t, c.Cluster, after, except)
 }
 
 // log returns a process's output so far.

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
@@ -42,18 +43,8 @@ type expiring struct {
 func startExpiring(t *testing.T, args ...string) *expiring {
 	t.Helper()
 	x := &expiring{t: t}
-	s, err := localcluster.New(build(t, ""), t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(s.Logs())
-		}
-		if err := s.Close(); err != nil {
-			t.Error(err)
-		}
-	})
+	s := testcluster.Supervise(t, build(t, ""))
+	var err error
 	x.certs, err = s.NewCertificates(shortLife)
 	x.must(err)
 	x.Cluster, err = s.StartCluster(localcluster.Config{Certs: x.certs, Args: args})
@@ -82,16 +73,7 @@ func (x *expiring) within(do func(ctx context.Context)) {
 	do(ctx)
 }
 
-// leader waits until a node leads.
-func (x *expiring) leader() (leader *localcluster.Node) {
-	x.t.Helper()
-	x.within(func(ctx context.Context) {
-		var err error
-		leader, _, err = x.AwaitLeader(ctx, 0, nil)
-		x.must(err)
-	})
-	return leader
-}
+func (x *expiring) leader() *localcluster.Node { return testcluster.Leader(x.t, x.Cluster) }
 
 // killLeader kills the leader, waits until clients get responses, and restarts it. If spared is the
 // leader, it transfers leadership first.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 )
 
@@ -15,19 +16,7 @@ func TestSignalsStopANode(t *testing.T) {
 	t.Parallel()
 	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT} {
 		t.Run(sig.String(), func(t *testing.T) {
-			s, err := localcluster.New(build(t, "failpoints"), t.TempDir())
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer s.Close()
-			c, err := s.StartCluster(localcluster.Config{Nodes: 1})
-			if err == nil {
-				_, _, err = c.AwaitLeader(t.Context(), 0, nil)
-			}
-			if err != nil {
-				t.Fatalf("%v\n%s", err, s.Logs())
-			}
-			node := c.Nodes[0]
+			node := testcluster.Leader(t, testcluster.Start(t, build(t, "failpoints"), localcluster.Config{Nodes: 1}))
 			if err := node.Signal(sig); err != nil {
 				t.Fatal(err)
 			}
@@ -37,7 +26,7 @@ func TestSignalsStopANode(t *testing.T) {
 				t.Fatal("it does not stop")
 			}
 			if err := node.Err(); err != nil {
-				t.Errorf("%v\n%s", err, s.Logs())
+				t.Error(err)
 			}
 			clitest.CheckPortsFree(t, node.Raft, node.Endpoint, node.HTTP)
 		})

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/cmd/internal/sqlaccounts"
 	"github.com/decree-tx/decree/participants/loopback/ports"
@@ -62,8 +63,7 @@ func (term *terminal) openBank(stores []bank.AccountStore, endpoints []string) *
 }
 
 func (term *terminal) attach(endpoints []string) *localcluster.Cluster {
-	supervisor := must(localcluster.New(workPath("new", "decree"), ""))
-	term.t.Cleanup(func() { supervisor.Close() })
+	supervisor := testcluster.Supervise(term.t, workPath("new", "decree"))
 	return must(supervisor.Attach(endpoints, term.credentials("operator-ada"), term.credentials("client-web")))
 }
 

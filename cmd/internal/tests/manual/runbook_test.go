@@ -3,7 +3,6 @@
 package manual
 
 import (
-	"context"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -14,6 +13,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/access"
@@ -23,30 +23,10 @@ import (
 // newOperatorTerminal starts a cluster with TLS, and returns a shell that reaches one of its
 // followers with an operator's token.
 func newOperatorTerminal(t *testing.T) *terminal {
-	s, err := localcluster.New(build(t), t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(s.Logs())
-		}
-		if err := s.Close(); err != nil {
-			t.Error(err)
-		}
-	})
 	token, line := access.NewToken(certs.Identity{Role: certs.Operator, Name: "ada"})
 	// An election would discard the errors that the filters look for.
-	c, err := s.StartCluster(localcluster.Config{Access: []string{line}, Args: []string{"--heartbeat-timeout=3s", "--election-timeout=3s", "--leader-lease=3s"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
-	defer cancel()
-	leader, _, err := c.AwaitLeader(ctx, 0, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	c := testcluster.Start(t, build(t), localcluster.Config{Access: []string{line}, Args: []string{"--heartbeat-timeout=3s", "--election-timeout=3s", "--leader-lease=3s"}})
+	leader := testcluster.Leader(t, c)
 	unchanged := strings.NewReplacer()
 	return &terminal{t: t, dir: t.TempDir(), toReal: unchanged, fromReal: unchanged, env: append(localcluster.Environment(),
 		"DECREE_ENDPOINTS="+c.Others(leader)[0].Endpoint, "DECREE_CA="+c.Operator().CA, "DECREE_TOKEN="+token,

@@ -34,14 +34,8 @@ func TestExampleConsumerAppliesEachMessageOnce(t *testing.T) {
 	must(t, err)
 	_, err = js.AddStream(&nats.StreamConfig{Name: destination})
 	must(t, err)
-	nodes, err := supervise(t, binary).StartCluster(localcluster.Config{})
-	must(t, err)
-	c := cluster{nodes, t}
-	for _, name := range []string{"bank-a", "bank-b"} {
-		bank, err := c.StartParticipant(name, "participant", "kv", "--path", c.Path(name+".db"))
-		must(t, err)
-		must(t, c.Register(t.Context(), bank.Registration()))
-	}
+	c := cluster{testcluster.Start(t, binary, localcluster.Config{}), t}
+	testcluster.StartKV(t, c.Cluster, "bank-a", "bank-b")
 	program := testcluster.Binary(t, consumerExample, testcluster.Release)
 	c.deposit("bank-a", "alice", 100)
 

@@ -2,18 +2,13 @@ package messages
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"testing"
 
-	"google.golang.org/protobuf/types/known/structpb"
-
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
-	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
-	"github.com/decree-tx/decree/transport/client"
 )
 
 // binary is the path of decree. It is set once by TestMain.
@@ -70,20 +65,6 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// supervise returns a supervisor whose processes end with the test.
-func supervise(t testing.TB, program string) *localcluster.Supervisor {
-	t.Helper()
-	s, err := localcluster.New(program, "")
-	must(t, err)
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(s.Logs())
-		}
-		must(t, s.Close())
-	})
-	return s
-}
-
 // cluster is three decree nodes with default settings.
 type cluster struct {
 	*localcluster.Cluster
@@ -93,10 +74,8 @@ type cluster struct {
 // startCluster starts the nodes and registers the broker.
 func startCluster(t testing.TB, driver string, b broker) cluster {
 	t.Helper()
-	nodes, err := supervise(t, binary).StartCluster(localcluster.Config{})
-	must(t, err)
-	c := cluster{nodes, t}
-	c.register(destination, driver, b.settings())
+	c := cluster{testcluster.Start(t, binary, localcluster.Config{}), t}
+	testcluster.Register(t, c.Cluster, destination, driver, b.settings())
 	return c
 }
 
@@ -109,30 +88,7 @@ func servers(addresses ...string) map[string]any {
 	return map[string]any{"servers": list}
 }
 
-// register retries, because the registration's check can time out on a busy machine.
-func (c cluster) register(name, driver string, settings map[string]any) {
-	c.t.Helper()
-	config, err := structpb.NewStruct(settings)
-	must(c.t, err)
-	ctx, cancel := context.WithTimeout(c.t.Context(), poll.Timeout)
-	defer cancel()
-	poll.NoError(c.t, "the registration of "+name, func() error {
-		_, err := c.Admin.PutParticipant(ctx, &decreev1.Participant{Name: name, Driver: driver, Config: config})
-		if errors.Is(err, client.ErrInvalidRequest) {
-			c.t.Fatal(err)
-		}
-		return err
-	})
-}
-
-func (c cluster) leader() *localcluster.Node {
-	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), poll.Timeout)
-	defer cancel()
-	leader, _, err := c.AwaitLeader(ctx, 0, nil)
-	must(c.t, err)
-	return leader
-}
+func (c cluster) leader() *localcluster.Node { return testcluster.Leader(c.t, c.Cluster) }
 
 // awaitBacklog waits until the leader has at most limit unfinished transactions, and returns how
 // many it has.

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/tier"
@@ -69,7 +70,7 @@ func registerCounters(c cluster, postgres *databases.Server) {
 	must(c.t, postgres.Exec(c.t.Context(), database, "CREATE TABLE counters (key text PRIMARY KEY, n int NOT NULL)"))
 	dsn := c.Path("counters.dsn")
 	must(c.t, os.WriteFile(dsn, []byte(postgres.DSN(database)), 0o600))
-	c.register("counters", "postgres", map[string]any{"dsn": "file:" + dsn, "catalogue": map[string]any{
+	testcluster.Register(c.t, c.Cluster, "counters", "postgres", map[string]any{"dsn": "file:" + dsn, "catalogue": map[string]any{
 		"next": map[string]any{
 			"sql":     "INSERT INTO counters VALUES ($1, 1) ON CONFLICT (key) DO UPDATE SET n = counters.n + 1 RETURNING n",
 			"params":  []any{"key"},

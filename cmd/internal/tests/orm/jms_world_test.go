@@ -11,14 +11,11 @@ import (
 	"strings"
 	"testing"
 
-	"google.golang.org/protobuf/types/known/structpb"
-
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
-	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
 // A jmsWorld adds an Artemis broker to a world, as the participant "broker".
@@ -78,9 +75,7 @@ func startJMSWorldOn(t testing.TB, base *world, rows *database, nodes int, proje
 
 // putXAResource does not wait for the participant, which is reachable only once an application runs.
 func (w *world) putXAResource(t testing.TB, name string, config map[string]any) {
-	fields, err := structpb.NewStruct(config)
-	check(t, err)
-	_, err = w.cluster.Admin.PutParticipant(t.Context(), &decreev1.Participant{Name: name, Driver: "xa", Config: fields})
+	_, err := w.cluster.Admin.PutParticipant(t.Context(), testcluster.Registration(t, name, "xa", config))
 	check(t, err)
 }
 

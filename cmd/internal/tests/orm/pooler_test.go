@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
@@ -105,9 +106,7 @@ func beginInOrder(ctx context.Context, urls ...string) (err error) {
 // startPgBouncer starts a pooler in transaction mode for both databases, and returns its address.
 // Round robin gives a client a different server session for each transaction whenever it can.
 func (w *world) startPgBouncer(t testing.TB, connections int) string {
-	supervisor, err := localcluster.New(must(t, installed.pgbouncer), "")
-	check(t, err)
-	t.Cleanup(func() { check(t, supervisor.Close()) })
+	supervisor := testcluster.Supervise(t, must(t, installed.pgbouncer))
 	address := ports.ForTest(t)
 	config := fmt.Sprintf(`[databases]
 orders = host=127.0.0.1 port=%d user=app

@@ -5,6 +5,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 )
 
 // maxRoundTrips is the limit for an order on PostgreSQL: one to begin, two inserts, one to prepare,
@@ -64,8 +66,7 @@ func countRoundTrips(t *testing.T, w *world, p *program) {
 // commitsWithOneCall checks that the only call that a block waits for is its :commit.
 func commitsWithOneCall(t *testing.T, w *world, p *program) {
 	epoch := func() uint64 {
-		_, epoch, err := w.cluster.AwaitLeader(t.Context(), 0, nil)
-		check(t, err)
+		_, epoch := testcluster.NextLeader(t, w.cluster, 0, nil)
 		return epoch
 	}
 	// A block waits for :begin unless it has a connection to its node. An idle one may have been

@@ -14,12 +14,11 @@ import (
 
 	_ "github.com/go-sql-driver/mysql"
 	_ "github.com/jackc/pgx/v5/stdlib"
-	"google.golang.org/protobuf/types/known/structpb"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
-	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
 // A world is a cluster with its participants: "orders" on PostgreSQL, "billing" on a server of its
@@ -53,17 +52,7 @@ func startWorldOf(t testing.TB, binary string, billingEngine databases.Engine, c
 	if billingEngine == databases.MySQL {
 		must(t, installed.mysql)
 	}
-	supervisor, err := localcluster.New(binary, "")
-	check(t, err)
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(supervisor.Logs())
-		}
-		check(t, supervisor.Close())
-	})
-	w := &world{provider: newProvider(t), route: config.Proxy}
-	w.cluster, err = supervisor.StartCluster(config)
-	check(t, err)
+	w := &world{cluster: testcluster.Start(t, binary, config), provider: newProvider(t), route: config.Proxy}
 	w.orders = startDatabase(t, databases.Postgres, orders)
 	w.billing = startDatabase(t, billingEngine, billing)
 	if billingEngine == databases.MySQL {
@@ -162,9 +151,7 @@ func (w *world) registerAs(t testing.TB, name string, d *database, settings map[
 }
 
 func (w *world) put(t testing.TB, name, driver string, config map[string]any) {
-	fields, err := structpb.NewStruct(config)
-	check(t, err)
-	check(t, w.cluster.Register(t.Context(), &decreev1.Participant{Name: name, Driver: driver, Config: fields}))
+	check(t, w.cluster.Register(t.Context(), testcluster.Registration(t, name, driver, config)))
 }
 
 func (w *world) database(name string) *database {
@@ -232,11 +219,9 @@ func (w *world) startPrograms(t testing.TB, stacks []stack, proxied bool) []*pro
 // killLeader kills the leader and calls next while the cluster has none. It returns when another
 // node leads and the killed one has been started again.
 func (w *world) killLeader(t testing.TB, next func()) {
-	leader, epoch, err := w.cluster.AwaitLeader(t.Context(), 0, nil)
-	check(t, err)
+	leader, epoch := testcluster.NextLeader(t, w.cluster, 0, nil)
 	check(t, leader.Kill())
 	next()
-	_, _, err = w.cluster.AwaitLeader(t.Context(), epoch, leader)
-	check(t, err)
+	testcluster.NextLeader(t, w.cluster, epoch, leader)
 	check(t, leader.Start())
 }

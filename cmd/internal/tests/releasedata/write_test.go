@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/types/known/structpb"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
@@ -95,21 +96,12 @@ func (w *writer) start(binary string) {
 	w.services = startServices(t, w.intercept)
 	w.records.Addresses.Services, w.records.Addresses.NATS = w.services.URL, w.broker.Address
 
-	supervisor, err := localcluster.New(binary, t.TempDir())
-	must(t, err)
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(supervisor.Logs())
-		}
-		must(t, supervisor.Close())
-	})
-	w.Cluster, err = supervisor.StartCluster(localcluster.Config{
+	w.Cluster = testcluster.Start(t, binary, localcluster.Config{
 		Nodes:   1,
 		Args:    []string{"--log-store", w.store, "--max-payload", "8MiB", "--prepare-timeout", "1h"},
 		Env:     func(string) []string { return env },
 		DataDir: func(string) string { return "data" },
 	})
-	must(t, err)
 	poll.Until(t, "the release's newest level", func() bool {
 		status, err := w.Client.Status(t.Context())
 		w.records.Cluster = status.GetCluster()

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
 	"github.com/decree-tx/decree/participants/participanttest/tier"
@@ -104,8 +105,7 @@ func (w *workload) awaitCommits(t testing.TB, n int64) {
 func (w *world) inject(n int, random *rand.Rand, load *workload) {
 	ctx, cancel := context.WithTimeout(w.t.Context(), poll.Timeout)
 	defer cancel()
-	leader, epoch, err := w.AwaitLeader(ctx, 0, nil)
-	must(w.t, err)
+	leader, epoch := testcluster.NextLeader(w.t, w.Cluster, 0, nil)
 	fail, repair := leader.Kill, leader.Start
 	switch n % 3 {
 	case 1:
@@ -117,8 +117,7 @@ func (w *world) inject(n int, random *rand.Rand, load *workload) {
 		return
 	}
 	must(w.t, fail())
-	_, _, err = w.AwaitLeader(ctx, epoch, leader)
-	must(w.t, err)
+	testcluster.NextLeader(w.t, w.Cluster, epoch, leader)
 	must(w.t, repair())
 	load.awaitCommits(w.t, clients)
 }

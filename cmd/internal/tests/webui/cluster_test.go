@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -76,25 +75,9 @@ func startPlainNodes(t testing.TB, cfg localcluster.Config) *testCluster {
 		cfg.Args = append(cfg.Args, "--heartbeat-timeout=2s", "--election-timeout=2s", "--leader-lease=2s")
 	}
 	x := &testCluster{t: t, bin: decreeBinary(t), service: newService(t), web: http.DefaultClient}
-	x.Cluster = startCluster(t, cfg)
+	x.Cluster = testcluster.Start(t, x.bin, cfg)
 	x.leader()
 	return x
-}
-
-// startCluster runs nodes until the test ends, and prints their logs if it fails.
-func startCluster(t testing.TB, cfg localcluster.Config) *localcluster.Cluster {
-	t.Helper()
-	s, err := localcluster.New(decreeBinary(t), "")
-	must(t, err)
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(s.Logs())
-		}
-		must(t, s.Close())
-	})
-	c, err := s.StartCluster(cfg)
-	must(t, err)
-	return c
 }
 
 func must(t testing.TB, err error) {
@@ -136,8 +119,7 @@ func (x *testCluster) decree(args ...string) string {
 func (x *testCluster) try(args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), poll.Timeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, x.bin, args...)
-	cmd.Env = append(localcluster.Environment(), "DECREE_ENDPOINTS="+strings.Join(x.Endpoints(), ","))
+	cmd := testcluster.Command(ctx, x.Cluster, x.bin, args...)
 	if x.secured() {
 		cmd.Env = append(cmd.Env, "DECREE_CA="+x.Operator().CA, "DECREE_TOKEN="+cmp.Or(x.token, operatorToken))
 	}
@@ -180,15 +162,7 @@ func (x *testCluster) api(path string, into any) error {
 	return err
 }
 
-// leader waits until a node leads and returns it.
-func (x *testCluster) leader() *localcluster.Node {
-	x.t.Helper()
-	ctx, cancel := context.WithTimeout(x.t.Context(), poll.Timeout)
-	defer cancel()
-	leader, _, err := x.AwaitLeader(ctx, 0, nil)
-	must(x.t, err)
-	return leader
-}
+func (x *testCluster) leader() *localcluster.Node { return testcluster.Leader(x.t, x.Cluster) }
 
 func (x *testCluster) follower() *localcluster.Node { return x.Others(x.leader())[0] }
 

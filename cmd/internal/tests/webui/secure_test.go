@@ -14,6 +14,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -69,7 +70,7 @@ func newSecuredNode(t *testing.T) securedNode {
 		t.Fatal(err)
 	}
 	certs := filepath.Join(dir, "certs")
-	node := startCluster(t, localcluster.Config{Nodes: 1, Args: []string{
+	node := testcluster.Start(t, decreeBinary(t), localcluster.Config{Nodes: 1, Args: []string{
 		"--access-file", access, "--tls-ca", filepath.Join(certs, "ca.pem"),
 		"--tls-cert", filepath.Join(certs, "node-n1.pem"), "--tls-key", filepath.Join(certs, "node-n1.key"),
 	}}).Nodes[0]
