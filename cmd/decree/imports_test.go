@@ -69,6 +69,7 @@ var importRules = []importRule{
 	{"participants/participanttest/databases", "participants/loopback/ports"},
 	{"participants/participanttest/brokers", "participants/loopback/ports"},
 	{"participants/participanttest/proxy", "participants/participanttest"},
+	{"participants/participanttest/stub", "participants"},
 	{"participants/internal/differential", ""},
 	{"participants/internal/oauth", "participants participants/http"},
 	{"participants/internal/rowhint", "participants participants/statements"},

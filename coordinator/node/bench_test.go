@@ -22,6 +22,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/stub"
 )
 
 // BenchmarkSubmit runs two-branch transactions from clients that each wait for the decision. In-memory disks
@@ -88,7 +89,7 @@ func startBench(b testing.TB, nodes int, memory bool) *Node {
 		go func() {
 			n, err := Open(context.Background(), Config{
 				Cluster: net.Config(id),
-				Drivers: participants.Drivers{"instant": instant{}, "unresponsive": unresponsive{}},
+				Drivers: participants.Drivers{"instant": stub.Yes{}, "unresponsive": unresponsive{}},
 				Logger:  hclog.NewNullLogger(),
 			})
 			if err != nil {
@@ -125,24 +126,6 @@ func awaitDelivered(b testing.TB, leader *Node) {
 	})
 }
 
-// instant is a participant whose calls succeed immediately.
-type instant struct{}
-
-func (instant) Check([]byte) error { return nil }
-func (instant) Open(context.Context, participants.Registration, hclog.Logger) (participants.Participant, error) {
-	return instant{}, nil
-}
-func (instant) Prepare(context.Context, participants.Branch) (participants.Vote, error) {
-	return participants.Yes(), nil
-}
-func (instant) Commit(context.Context, participants.Branch) error { return nil }
-func (instant) Abort(context.Context, participants.Branch) error  { return nil }
-func (instant) Recover(context.Context, string) ([]participants.Branch, error) {
-	return nil, nil
-}
-func (instant) Recovers() bool { return true }
-func (instant) Close() error   { return nil }
-
 // BenchmarkApply is the baseline for BenchmarkSubmit: one caller replicates 300-byte entries through the same
 // Raft.
 func BenchmarkApply(b *testing.B) {
@@ -177,7 +160,7 @@ func (noopFSM) ApplyBatch(logs []*raft.Log) []any {
 
 // unresponsive is a participant that never responds to a prepare, whether it is called through Prepare or
 // Start.
-type unresponsive struct{ instant }
+type unresponsive struct{ stub.Yes }
 
 func (unresponsive) Open(context.Context, participants.Registration, hclog.Logger) (participants.Participant, error) {
 	return unresponsive{}, nil

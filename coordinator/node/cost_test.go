@@ -21,6 +21,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/stub"
 )
 
 const (
@@ -162,7 +163,7 @@ const hotRow = "hot"
 
 // countingDriver opens databases whose payload is the name of a row.
 type countingDriver struct {
-	instant
+	stub.Yes
 	calls, mostOnHotRow atomic.Int64
 }
 
@@ -175,7 +176,7 @@ func (*countingDriver) BranchTemplate(participants.Registration, string, int, pa
 }
 
 type countingDatabase struct {
-	instant
+	stub.Yes
 	driver   *countingDriver
 	onHotRow atomic.Int64
 	rowLock  chan struct{} // full while the hot row is locked

@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/stub"
 	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
@@ -113,7 +114,7 @@ func startLoadedNode(t *testing.T, n int, memory bool, level fsm.Level) *loadedN
 	var err error
 	x.Node, err = Open(t.Context(), Config{
 		Cluster: member, Retention: 90 * time.Minute, MaxRetained: x.maxRetained, Logger: hclog.NewNullLogger(),
-		Drivers: participants.Drivers{"instant": instant{}},
+		Drivers: participants.Drivers{"instant": stub.Yes{}},
 	})
 	if err != nil {
 		t.Fatal(err)

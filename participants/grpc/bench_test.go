@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	grpcparticipant "github.com/decree-tx/decree/participants/grpc"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/stub"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
 
@@ -33,8 +34,8 @@ func (unaryOnly) CallMany(grpc.BidiStreamingServer[participantv1.CallManyRequest
 // no-op participant over loopback. Both ends run in this process, so cpu-ns/op and the allocations
 // include both.
 func BenchmarkCall(b *testing.B) {
-	idle := &scripted{
-		prepare: func(context.Context, participants.Branch) (participants.Vote, error) { return participants.Yes(), nil },
+	idle := &stub.Funcs{
+		OnPrepare: func(context.Context, participants.Branch) (participants.Vote, error) { return participants.Yes(), nil },
 	}
 	service := grpcparticipant.NewServer(idle)
 	for _, wire := range []struct {

@@ -27,36 +27,10 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/stub"
 	"github.com/decree-tx/decree/transport/api/decree/participant/callmany"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
-
-// scripted is a participant whose methods the test supplies.
-type scripted struct {
-	prepare  func(context.Context, participants.Branch) (participants.Vote, error)
-	commit   func(context.Context, participants.Branch) error
-	abort    func(context.Context, participants.Branch) error
-	list     func(context.Context, string) ([]participants.Branch, error)
-	status   func(context.Context, participants.Branch) (participants.Status, error)
-	recovers bool
-}
-
-func (s *scripted) Prepare(ctx context.Context, b participants.Branch) (participants.Vote, error) {
-	return s.prepare(ctx, b)
-}
-func (s *scripted) Commit(ctx context.Context, b participants.Branch) error { return s.commit(ctx, b) }
-func (s *scripted) Abort(ctx context.Context, b participants.Branch) error  { return s.abort(ctx, b) }
-func (s *scripted) Recover(ctx context.Context, cluster string) ([]participants.Branch, error) {
-	if s.list == nil {
-		return nil, nil
-	}
-	return s.list(ctx, cluster)
-}
-func (s *scripted) Status(ctx context.Context, b participants.Branch) (participants.Status, error) {
-	return s.status(ctx, b)
-}
-func (s *scripted) Recovers() bool { return s.recovers }
-func (s *scripted) Close() error   { return nil }
 
 // raw is a gRPC service whose methods the test supplies, so it can send responses that NewServer
 // never would.
@@ -183,8 +157,8 @@ func TestBranchAndVotesRoundTrip(t *testing.T) {
 	sent := newBranch("debit 30")
 	votes := make(chan participants.Vote, 1)
 	arrived := make(chan participants.Branch, 1)
-	p := open(t, serve(t, &scripted{
-		prepare: func(_ context.Context, b participants.Branch) (participants.Vote, error) {
+	p := open(t, serve(t, &stub.Funcs{
+		OnPrepare: func(_ context.Context, b participants.Branch) (participants.Vote, error) {
 			arrived <- b
 			return <-votes, nil
 		},
@@ -240,8 +214,8 @@ func TestResultIsBounded(t *testing.T) {
 
 // A reason that is too long for the log is truncated at a character boundary.
 func TestReasonIsBounded(t *testing.T) {
-	p := open(t, serve(t, &scripted{
-		prepare: func(context.Context, participants.Branch) (participants.Vote, error) {
+	p := open(t, serve(t, &stub.Funcs{
+		OnPrepare: func(context.Context, participants.Branch) (participants.Vote, error) {
 			return participants.No("x%s", strings.Repeat("é", txn.MaxReasonDetail)), nil
 		},
 	}))
@@ -258,12 +232,12 @@ func TestReasonIsBounded(t *testing.T) {
 // decree's domain and reason is an unknown outcome.
 func TestOnlyStaleEpochIsADefiniteError(t *testing.T) {
 	stale := fmt.Errorf("%w: got epoch 6, but the latest is 7", participants.ErrStaleEpoch)
-	ours := open(t, serve(t, &scripted{
-		prepare: func(context.Context, participants.Branch) (participants.Vote, error) {
+	ours := open(t, serve(t, &stub.Funcs{
+		OnPrepare: func(context.Context, participants.Branch) (participants.Vote, error) {
 			return participants.Vote{}, stale
 		},
-		commit: func(context.Context, participants.Branch) error { return stale },
-		abort:  func(context.Context, participants.Branch) error { return stale },
+		OnCommit: func(context.Context, participants.Branch) error { return stale },
+		OnAbort:  func(context.Context, participants.Branch) error { return stale },
 	}))
 	b := newBranch("")
 	for call, err := range calls(bounded(t), ours, b) {
@@ -321,9 +295,9 @@ func mustBeAmbiguous(t *testing.T, what string, err error) {
 func TestHeuristicsRoundTrip(t *testing.T) {
 	commit := &participants.Heuristic{Receipt: txn.HeuristicAbort, Detail: "nothing shows a commit"}
 	abort := &participants.Heuristic{Receipt: txn.HeuristicHazard, Detail: "forgotten"}
-	p := open(t, serve(t, &scripted{
-		commit: func(context.Context, participants.Branch) error { return fmt.Errorf("wrapped: %w", commit) },
-		abort:  func(context.Context, participants.Branch) error { return abort },
+	p := open(t, serve(t, &stub.Funcs{
+		OnCommit: func(context.Context, participants.Branch) error { return fmt.Errorf("wrapped: %w", commit) },
+		OnAbort:  func(context.Context, participants.Branch) error { return abort },
 	}))
 	var got *participants.Heuristic
 	if err := p.Commit(bounded(t), newBranch("")); !errors.As(err, &got) || *got != *commit {
@@ -413,7 +387,7 @@ func TestServerKilledInPrepare(t *testing.T) {
 
 func TestLostResponseIsAmbiguous(t *testing.T) {
 	arrived, cut := make(chan struct{}), make(chan struct{})
-	backend := serve(t, &scripted{prepare: func(context.Context, participants.Branch) (participants.Vote, error) {
+	backend := serve(t, &stub.Funcs{OnPrepare: func(context.Context, participants.Branch) (participants.Vote, error) {
 		close(arrived)
 		<-cut
 		return participants.Yes(), nil
@@ -435,7 +409,7 @@ func TestLostResponseIsAmbiguous(t *testing.T) {
 func TestDeadlineReachesASlowService(t *testing.T) {
 	const attempts = 64 // The channels are large enough that a late call never blocks.
 	arrived, ended := make(chan struct{}, attempts), make(chan error, attempts)
-	p := open(t, serve(t, &scripted{prepare: func(ctx context.Context, _ participants.Branch) (participants.Vote, error) {
+	p := open(t, serve(t, &stub.Funcs{OnPrepare: func(ctx context.Context, _ participants.Branch) (participants.Vote, error) {
 		arrived <- struct{}{}
 		<-ctx.Done()
 		ended <- ctx.Err()

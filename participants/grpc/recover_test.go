@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/stub"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
 
@@ -55,7 +56,7 @@ func TestMissingRecoverIsUnsupported(t *testing.T) {
 
 // NewServer does not pass on a list that may be incomplete (R4).
 func TestPossiblyIncompleteListIsUnsupported(t *testing.T) {
-	p := open(t, serve(t, &scripted{recovers: false}))
+	p := open(t, serve(t, &stub.Funcs{CanRecover: false}))
 	if _, err := p.Recover(bounded(t), "c1"); !errors.Is(err, errors.ErrUnsupported) || p.Recovers() {
 		t.Errorf("recover: %v, recovers %v", err, p.Recovers())
 	}
@@ -65,7 +66,7 @@ func TestPossiblyIncompleteListIsUnsupported(t *testing.T) {
 func TestLossOfRecoverSupportIsDetected(t *testing.T) {
 	var can atomic.Bool
 	can.Store(true)
-	s := &scripted{recovers: true, list: func(context.Context, string) ([]participants.Branch, error) {
+	s := &stub.Funcs{CanRecover: true, OnRecover: func(context.Context, string) ([]participants.Branch, error) {
 		if !can.Load() {
 			return nil, fmt.Errorf("%w", errors.ErrUnsupported)
 		}
@@ -86,7 +87,7 @@ func TestRecoverReturnsAllPages(t *testing.T) {
 	for i := range want {
 		want[i] = participants.Branch{Cluster: "c1", TxID: txn.TxID(uuid.Must(uuid.NewV7())), Number: 1 + i%txn.MaxBranches}
 	}
-	p := open(t, serve(t, &scripted{recovers: true, list: func(_ context.Context, cluster string) ([]participants.Branch, error) {
+	p := open(t, serve(t, &stub.Funcs{CanRecover: true, OnRecover: func(_ context.Context, cluster string) ([]participants.Branch, error) {
 		if cluster != "c1" {
 			return nil, nil
 		}

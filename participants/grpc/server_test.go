@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	grpcparticipant "github.com/decree-tx/decree/participants/grpc"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/stub"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
 
@@ -36,13 +37,13 @@ func dial(t *testing.T, target string) *grpc.ClientConn {
 // A malformed request gets INVALID_ARGUMENT, and the participant is not called.
 func TestMalformedRequests(t *testing.T) {
 	asked := func(context.Context, participants.Branch) error { t.Error("the participant was asked"); return nil }
-	api := participantv1.NewParticipantClient(dial(t, serve(t, &scripted{
-		prepare: func(ctx context.Context, b participants.Branch) (participants.Vote, error) {
+	api := participantv1.NewParticipantClient(dial(t, serve(t, &stub.Funcs{
+		OnPrepare: func(ctx context.Context, b participants.Branch) (participants.Vote, error) {
 			return participants.Yes(), asked(ctx, b)
 		},
-		commit: asked,
-		abort:  asked,
-		status: func(ctx context.Context, b participants.Branch) (participants.Status, error) { return 0, asked(ctx, b) },
+		OnCommit: asked,
+		OnAbort:  asked,
+		OnStatus: func(ctx context.Context, b participants.Branch) (participants.Status, error) { return 0, asked(ctx, b) },
 	})))
 	good := func() *participantv1.Branch {
 		return &participantv1.Branch{Cluster: "c1", Txid: uuid.Must(uuid.NewV7()).String(), Number: 1}
@@ -96,10 +97,10 @@ func TestMalformedRequests(t *testing.T) {
 
 // An empty vote, an empty heuristic or an untyped error from the participant is an unknown outcome.
 func TestBrokenParticipantIsAmbiguous(t *testing.T) {
-	p := open(t, serve(t, &scripted{
-		prepare: func(context.Context, participants.Branch) (participants.Vote, error) { return participants.Vote{}, nil },
-		commit:  func(context.Context, participants.Branch) error { return errors.New("disk") },
-		abort:   func(context.Context, participants.Branch) error { return &participants.Heuristic{} },
+	p := open(t, serve(t, &stub.Funcs{
+		OnPrepare: func(context.Context, participants.Branch) (participants.Vote, error) { return participants.Vote{}, nil },
+		OnCommit:  func(context.Context, participants.Branch) error { return errors.New("disk") },
+		OnAbort:   func(context.Context, participants.Branch) error { return &participants.Heuristic{} },
 	}))
 	for call, err := range calls(bounded(t), p, newBranch("")) {
 		mustBeAmbiguous(t, call, err)
@@ -110,8 +111,8 @@ func TestStatusRoundTrips(t *testing.T) {
 	for _, want := range []participants.Status{
 		participants.StatusUnknown, participants.StatusPrepared, participants.StatusCommitted, participants.StatusAborted,
 	} {
-		p := open(t, serve(t, &scripted{
-			status: func(context.Context, participants.Branch) (participants.Status, error) { return want, nil },
+		p := open(t, serve(t, &stub.Funcs{
+			OnStatus: func(context.Context, participants.Branch) (participants.Status, error) { return want, nil },
 		}))
 		got, err := p.(participants.StatusReporter).Status(bounded(t), newBranch(""))
 		if err != nil || got != want {
@@ -121,8 +122,8 @@ func TestStatusRoundTrips(t *testing.T) {
 }
 
 func TestOversizedPayloadFailsWithoutAVote(t *testing.T) {
-	p := open(t, serve(t, &scripted{
-		prepare: func(context.Context, participants.Branch) (participants.Vote, error) { return participants.Yes(), nil },
+	p := open(t, serve(t, &stub.Funcs{
+		OnPrepare: func(context.Context, participants.Branch) (participants.Vote, error) { return participants.Yes(), nil },
 	}))
 	b := newBranch("")
 	b.Payload = make([]byte, 5<<20)
@@ -132,7 +133,7 @@ func TestOversizedPayloadFailsWithoutAVote(t *testing.T) {
 
 // Orchestrators use the health service to check that the server is up.
 func TestServeOffersHealth(t *testing.T) {
-	conn := dial(t, serve(t, &scripted{}))
+	conn := dial(t, serve(t, &stub.Funcs{}))
 	for _, service := range []string{"", participantv1.Participant_ServiceDesc.ServiceName} {
 		answer, err := healthv1.NewHealthClient(conn).Check(bounded(t), &healthv1.HealthCheckRequest{Service: service})
 		if err != nil || answer.GetStatus() != healthv1.HealthCheckResponse_SERVING {
@@ -149,8 +150,8 @@ func TestServeStopsGracefully(t *testing.T) {
 	p := open(t, l.Addr().String())
 	served := make(chan error, 1)
 	go func() {
-		served <- grpcparticipant.Serve(ctx, l, &scripted{
-			prepare: func(context.Context, participants.Branch) (participants.Vote, error) {
+		served <- grpcparticipant.Serve(ctx, l, &stub.Funcs{
+			OnPrepare: func(context.Context, participants.Branch) (participants.Vote, error) {
 				stop()
 				return participants.Yes(), nil
 			},
@@ -171,7 +172,7 @@ func TestServeStopsGracefully(t *testing.T) {
 func TestServeReportsAFailedListener(t *testing.T) {
 	l := listen(t, "127.0.0.1:0")
 	l.Close()
-	if err := grpcparticipant.Serve(bounded(t), l, &scripted{}); err == nil {
+	if err := grpcparticipant.Serve(bounded(t), l, &stub.Funcs{}); err == nil {
 		t.Error("a closed listener was served")
 	}
 }

@@ -26,24 +26,10 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/stub"
 	"github.com/decree-tx/decree/transport/api/decree/participant/callmany"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
-
-// yesParticipant votes yes to every prepare.
-type yesParticipant struct {
-	participants.Participant
-}
-
-func (yesParticipant) Prepare(context.Context, participants.Branch) (participants.Vote, error) {
-	return participants.Yes(), nil
-}
-func (yesParticipant) Commit(context.Context, participants.Branch) error { return nil }
-func (yesParticipant) Abort(context.Context, participants.Branch) error  { return nil }
-func (yesParticipant) Recover(context.Context, string) ([]participants.Branch, error) {
-	return nil, nil
-}
-func (yesParticipant) Recovers() bool { return true }
 
 // meter counts a server's unary RPCs and streams.
 type meter struct {
@@ -138,7 +124,7 @@ func onStream(t *testing.T, c *client) *stream {
 func TestCallsMoveToAStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
-		p.start(NewServer(yesParticipant{}))
+		p.start(NewServer(stub.Yes{}))
 		defer p.stop()
 		c := p.drive(t)
 		defer c.Close()
@@ -170,7 +156,7 @@ func (unaryService) CallMany(callmany.Stream) error {
 func TestServiceWithoutStreams(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
-		p.start(unaryService{NewServer(yesParticipant{})})
+		p.start(unaryService{NewServer(stub.Yes{})})
 		c := p.drive(t)
 		defer c.Close()
 		const minutes = 10
@@ -182,7 +168,7 @@ func TestServiceWithoutStreams(t *testing.T) {
 			t.Errorf("%d RPCs for %d calls, and %d streams asked for in %d minutes", rpcs, minutes*60, streams, minutes)
 		}
 		p.stop()
-		p.start(NewServer(yesParticipant{}))
+		p.start(NewServer(stub.Yes{}))
 		defer p.stop()
 		for range 2 * 60 {
 			_, _ = c.Prepare(t.Context(), branchOf(""))
@@ -198,7 +184,7 @@ func TestServiceWithoutStreams(t *testing.T) {
 func TestIdleStreamIsClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
-		p.start(NewServer(yesParticipant{}))
+		p.start(NewServer(stub.Yes{}))
 		defer p.stop()
 		c := p.drive(t)
 		defer c.Close()
@@ -220,7 +206,7 @@ func TestIdleStreamIsClosed(t *testing.T) {
 
 // gated blocks every prepare until gate is closed.
 type gated struct {
-	yesParticipant
+	stub.Yes
 	arrived chan context.Context
 	gate    chan struct{}
 }
@@ -259,7 +245,7 @@ func TestCallsBeyondWindowUseUnaryRPCs(t *testing.T) {
 		var p piped
 		seen := make(chan *participantv1.CallManyRequest, 100)
 		p.start(&raw{
-			ParticipantServer: NewServer(yesParticipant{}),
+			ParticipantServer: NewServer(stub.Yes{}),
 			serve: func(stream callmany.Stream) error {
 				if err := stream.Send(&participantv1.CallManyResponse{Window: window}); err != nil {
 					return err
@@ -351,7 +337,7 @@ func TestEachCallKeepsItsBranch(t *testing.T) {
 
 // echo remembers what it was asked to prepare.
 type echo struct {
-	yesParticipant
+	stub.Yes
 	mu   sync.Mutex
 	seen map[string]participants.Branch
 }
@@ -366,7 +352,7 @@ func (e *echo) Prepare(_ context.Context, b participants.Branch) (participants.V
 func TestLargePayloadIsAnRPC(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
-		p.start(NewServer(yesParticipant{}))
+		p.start(NewServer(stub.Yes{}))
 		defer p.stop()
 		c := p.drive(t)
 		defer c.Close()

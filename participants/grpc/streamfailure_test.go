@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/stub"
 	"github.com/decree-tx/decree/transport/api/decree/participant/callmany"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
@@ -24,7 +25,7 @@ func TestServerThatStopsLosesNoCall(t *testing.T) {
 		var old, next piped
 		g := newGated()
 		old.start(NewServer(g))
-		next.start(NewServer(yesParticipant{}))
+		next.start(NewServer(stub.Yes{}))
 		defer next.stop()
 		c := old.drive(t)
 		defer c.Close()
@@ -69,7 +70,7 @@ func TestQueueIsBoundedWhenServiceStopsReading(t *testing.T) {
 		var p piped
 		gone := make(chan struct{})
 		p.start(&raw{
-			ParticipantServer: NewServer(yesParticipant{}),
+			ParticipantServer: NewServer(stub.Yes{}),
 			serve: func(stream callmany.Stream) error {
 				if err := sendWindow(stream); err != nil {
 					return err
@@ -117,7 +118,7 @@ func TestBrokenStreamsAreReopenedWithBackoff(t *testing.T) {
 		limit := many // calls until the stream breaks
 		var p piped
 		p.start(&raw{
-			ParticipantServer: NewServer(yesParticipant{}),
+			ParticipantServer: NewServer(stub.Yes{}),
 			serve: func(stream callmany.Stream) error {
 				if err := sendWindow(stream); err != nil {
 					return err
@@ -181,7 +182,7 @@ func TestLostConnectionFailsCallsOnStream(t *testing.T) {
 				t.Errorf("%v, want UNAVAILABLE", err)
 			}
 		}
-		p.start(NewServer(yesParticipant{}))
+		p.start(NewServer(stub.Yes{}))
 		defer p.stop()
 		time.Sleep(time.Minute)
 		onStream(t, c)
@@ -249,7 +250,7 @@ func TestUnmatchedAnswersAreIgnored(t *testing.T) {
 			}
 		}
 		p.start(&raw{
-			ParticipantServer: NewServer(yesParticipant{}),
+			ParticipantServer: NewServer(stub.Yes{}),
 			serve: func(stream callmany.Stream) error {
 				if err := sendWindow(stream); err != nil {
 					return err

@@ -11,14 +11,15 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	httpparticipant "github.com/decree-tx/decree/participants/http"
+	"github.com/decree-tx/decree/participants/participanttest/stub"
 )
 
 // BenchmarkBranch measures the protocol's overhead for a prepare and a commit over loopback, with a
 // participant that does nothing. It runs sequentially and concurrently.
 func BenchmarkBranch(b *testing.B) {
-	idle := &scripted{
-		prepare: func(context.Context, participants.Branch) (participants.Vote, error) { return participants.Yes(), nil },
-		commit:  func(context.Context, participants.Branch) error { return nil },
+	idle := &stub.Funcs{
+		OnPrepare: func(context.Context, participants.Branch) (participants.Vote, error) { return participants.Yes(), nil },
+		OnCommit:  func(context.Context, participants.Branch) error { return nil },
 	}
 	url := serve(b, httpparticipant.Handler(idle, httpparticipant.Options{}))
 	for _, callers := range []int{1, 64} {

@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	httpparticipant "github.com/decree-tx/decree/participants/http"
+	"github.com/decree-tx/decree/participants/participanttest/stub"
 )
 
 // The branch and all three kinds of vote arrive unchanged.
@@ -24,7 +25,7 @@ func TestBranchAndVotesCrossTheWire(t *testing.T) {
 	sent := newBranch(`{"debit":30}`)
 	votes := make(chan participants.Vote, 1)
 	arrived := make(chan participants.Branch, 1)
-	p := openOver(t, &scripted{prepare: func(_ context.Context, b participants.Branch) (participants.Vote, error) {
+	p := openOver(t, &stub.Funcs{OnPrepare: func(_ context.Context, b participants.Branch) (participants.Vote, error) {
 		arrived <- b
 		return <-votes, nil
 	}})
@@ -46,7 +47,7 @@ func TestBranchAndVotesCrossTheWire(t *testing.T) {
 // A JSON payload is sent as JSON and keeps every digit. Any other payload arrives byte for byte.
 func TestPayloadsCrossTheWire(t *testing.T) {
 	arrived := make(chan string, 1)
-	p := openOver(t, &scripted{prepare: func(_ context.Context, b participants.Branch) (participants.Vote, error) {
+	p := openOver(t, &stub.Funcs{OnPrepare: func(_ context.Context, b participants.Branch) (participants.Vote, error) {
 		arrived <- string(b.Payload)
 		return participants.Yes(), nil
 	}})
@@ -180,12 +181,12 @@ func TestValuesThatJSONWouldAlterAreNotSent(t *testing.T) {
 // R8: ErrStaleEpoch is preserved.
 func TestStaleEpoch(t *testing.T) {
 	stale := fmt.Errorf("%w: got epoch 6, but the latest is 7", participants.ErrStaleEpoch)
-	p := openOver(t, &scripted{
-		prepare: func(context.Context, participants.Branch) (participants.Vote, error) {
+	p := openOver(t, &stub.Funcs{
+		OnPrepare: func(context.Context, participants.Branch) (participants.Vote, error) {
 			return participants.Vote{}, stale
 		},
-		commit: func(context.Context, participants.Branch) error { return stale },
-		abort:  func(context.Context, participants.Branch) error { return stale },
+		OnCommit: func(context.Context, participants.Branch) error { return stale },
+		OnAbort:  func(context.Context, participants.Branch) error { return stale },
 	})
 	for call, err := range calls(bounded(t), p, newBranch("")) {
 		if !errors.Is(err, participants.ErrStaleEpoch) || !strings.HasSuffix(err.Error(), ": the caller's epoch is stale: «got epoch 6, but the latest is 7»") {
@@ -198,9 +199,9 @@ func TestStaleEpoch(t *testing.T) {
 func TestHeuristicsCrossTheWire(t *testing.T) {
 	commit := &participants.Heuristic{Receipt: txn.HeuristicAbort, Detail: "nothing shows a commit"}
 	abort := &participants.Heuristic{Receipt: txn.HeuristicHazard, Detail: "forgotten"}
-	p := openOver(t, &scripted{
-		commit: func(context.Context, participants.Branch) error { return fmt.Errorf("wrapped: %w", commit) },
-		abort:  func(context.Context, participants.Branch) error { return abort },
+	p := openOver(t, &stub.Funcs{
+		OnCommit: func(context.Context, participants.Branch) error { return fmt.Errorf("wrapped: %w", commit) },
+		OnAbort:  func(context.Context, participants.Branch) error { return abort },
 	})
 	var got *participants.Heuristic
 	if err := p.Commit(bounded(t), newBranch("")); !errors.As(err, &got) || *got != *commit {
@@ -220,18 +221,18 @@ func TestFailuresCrossTheWireAsAmbiguous(t *testing.T) {
 		"unsupported operation": errors.ErrUnsupported,
 		"a heuristic of done":   &participants.Heuristic{Receipt: txn.Done},
 	} {
-		p := openOver(t, &scripted{
-			prepare: func(context.Context, participants.Branch) (participants.Vote, error) {
+		p := openOver(t, &stub.Funcs{
+			OnPrepare: func(context.Context, participants.Branch) (participants.Vote, error) {
 				return participants.Vote{}, failure
 			},
-			commit: func(context.Context, participants.Branch) error { return failure },
-			abort:  func(context.Context, participants.Branch) error { return failure },
+			OnCommit: func(context.Context, participants.Branch) error { return failure },
+			OnAbort:  func(context.Context, participants.Branch) error { return failure },
 		})
 		for call, err := range calls(bounded(t), p, newBranch("")) {
 			mustBeAmbiguous(t, call+" answered with "+name, err)
 		}
 	}
-	p := openOver(t, &scripted{prepare: func(context.Context, participants.Branch) (participants.Vote, error) {
+	p := openOver(t, &stub.Funcs{OnPrepare: func(context.Context, participants.Branch) (participants.Vote, error) {
 		return participants.Vote{}, nil
 	}})
 	_, err := p.Prepare(bounded(t), newBranch(""))
@@ -242,7 +243,7 @@ func TestStatusCrossesTheWire(t *testing.T) {
 	for _, want := range []participants.Status{
 		participants.StatusUnknown, participants.StatusPrepared, participants.StatusCommitted, participants.StatusAborted,
 	} {
-		p := openOver(t, &scripted{status: func(context.Context, participants.Branch) (participants.Status, error) {
+		p := openOver(t, &stub.Funcs{OnStatus: func(context.Context, participants.Branch) (participants.Status, error) {
 			return want, nil
 		}})
 		got, err := p.(participants.StatusReporter).Status(bounded(t), newBranch(""))
@@ -250,7 +251,7 @@ func TestStatusCrossesTheWire(t *testing.T) {
 			t.Errorf("status %s, %v; want %s", got, err, want)
 		}
 	}
-	p := openOver(t, &scripted{status: func(context.Context, participants.Branch) (participants.Status, error) {
+	p := openOver(t, &stub.Funcs{OnStatus: func(context.Context, participants.Branch) (participants.Status, error) {
 		return 99, nil
 	}})
 	if got, err := p.(participants.StatusReporter).Status(bounded(t), newBranch("")); err == nil {

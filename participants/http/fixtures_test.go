@@ -89,33 +89,6 @@ func saysJSON(code int, body string) http.HandlerFunc {
 	return respondsWith(code, "application/json", body)
 }
 
-// scripted is a participant whose methods a test supplies.
-type scripted struct {
-	prepare  func(context.Context, participants.Branch) (participants.Vote, error)
-	commit   func(context.Context, participants.Branch) error
-	abort    func(context.Context, participants.Branch) error
-	list     func(context.Context, string) ([]participants.Branch, error)
-	status   func(context.Context, participants.Branch) (participants.Status, error)
-	recovers bool
-}
-
-func (s *scripted) Prepare(ctx context.Context, b participants.Branch) (participants.Vote, error) {
-	return s.prepare(ctx, b)
-}
-func (s *scripted) Commit(ctx context.Context, b participants.Branch) error { return s.commit(ctx, b) }
-func (s *scripted) Abort(ctx context.Context, b participants.Branch) error  { return s.abort(ctx, b) }
-func (s *scripted) Recover(ctx context.Context, cluster string) ([]participants.Branch, error) {
-	if s.list == nil {
-		return nil, nil
-	}
-	return s.list(ctx, cluster)
-}
-func (s *scripted) Status(ctx context.Context, b participants.Branch) (participants.Status, error) {
-	return s.status(ctx, b)
-}
-func (s *scripted) Recovers() bool { return s.recovers }
-func (s *scripted) Close() error   { return nil }
-
 func newBranch(payload string) participants.Branch {
 	return participants.Branch{
 		Cluster: "c1",

@@ -21,6 +21,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	httpparticipant "github.com/decree-tx/decree/participants/http"
 	"github.com/decree-tx/decree/participants/loopback/ports"
+	"github.com/decree-tx/decree/participants/participanttest/stub"
 )
 
 // exchange writes the raw response to the nth request on a connection, counting from 1. It returns
@@ -266,15 +267,15 @@ func TestDriverReconnectsAfterServiceRestart(t *testing.T) {
 func TestCommitIsNotHeldUpByPrepares(t *testing.T) {
 	var prepares, most atomic.Int32
 	waiting, committed := make(chan struct{}, 8), make(chan struct{})
-	p := openOverOne(t, &scripted{
-		prepare: func(context.Context, participants.Branch) (participants.Vote, error) {
+	p := openOverOne(t, &stub.Funcs{
+		OnPrepare: func(context.Context, participants.Branch) (participants.Vote, error) {
 			most.Store(max(most.Load(), prepares.Add(1)))
 			defer prepares.Add(-1)
 			waiting <- struct{}{}
 			<-committed
 			return participants.Yes(), nil
 		},
-		commit: func(context.Context, participants.Branch) error { close(committed); return nil },
+		OnCommit: func(context.Context, participants.Branch) error { close(committed); return nil },
 	})
 	votes := make(chan error, 8)
 	for range cap(votes) {

@@ -23,6 +23,7 @@ import (
 	httpparticipant "github.com/decree-tx/decree/participants/http"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/stub"
 )
 
 // R4: Open does not block. Recovers is false until the service is up and has answered the
@@ -33,7 +34,7 @@ func TestRecoverSupportIsProbedInTheBackground(t *testing.T) {
 	if p.Recovers() {
 		t.Fatal("a service that never answered is taken to list its branches")
 	}
-	s := httptest.NewUnstartedServer(httpparticipant.Handler(&scripted{recovers: true}, httpparticipant.Options{}))
+	s := httptest.NewUnstartedServer(httpparticipant.Handler(&stub.Funcs{CanRecover: true}, httpparticipant.Options{}))
 	s.Listener.Close() // it gets the address that the driver knows
 	var err error
 	if s.Listener, err = net.Listen("tcp", addr); err != nil {
@@ -67,7 +68,7 @@ func TestServiceThatCannotList(t *testing.T) {
 
 // R4: Handler does not serve the list of a participant whose list may be incomplete.
 func TestHandlerDoesNotServeIncompleteList(t *testing.T) {
-	p := openOver(t, &scripted{recovers: false})
+	p := openOver(t, &stub.Funcs{CanRecover: false})
 	if _, err := p.Recover(bounded(t), "c1"); !errors.Is(err, errors.ErrUnsupported) || p.Recovers() {
 		t.Errorf("recover: %v, recovers %v", err, p.Recovers())
 	}
@@ -100,7 +101,7 @@ func TestRecoverReadsAllPages(t *testing.T) {
 	}
 	// Two branches of one transaction, on either side of a page's end.
 	want[1000].TxID, want[1000].Number = want[999].TxID, want[999].Number+1
-	p := openOver(t, &scripted{recovers: true, list: func(_ context.Context, cluster string) ([]participants.Branch, error) {
+	p := openOver(t, &stub.Funcs{CanRecover: true, OnRecover: func(_ context.Context, cluster string) ([]participants.Branch, error) {
 		if cluster != "c1" {
 			return nil, nil
 		}
@@ -127,7 +128,7 @@ func TestHandlerPaginatesRecover(t *testing.T) {
 	for i := range held {
 		held[i] = participants.Branch{TxID: txn.TxID(uuid.Must(uuid.NewV7())), Number: 1}
 	}
-	url := serve(t, httpparticipant.Handler(&scripted{recovers: true, list: func(context.Context, string) ([]participants.Branch, error) {
+	url := serve(t, httpparticipant.Handler(&stub.Funcs{CanRecover: true, OnRecover: func(context.Context, string) ([]participants.Branch, error) {
 		return held, nil
 	}}, httpparticipant.Options{}))
 	type page struct {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	httpparticipant "github.com/decree-tx/decree/participants/http"
+	"github.com/decree-tx/decree/participants/participanttest/stub"
 )
 
 // post sends a body as curl would.
@@ -49,19 +50,19 @@ func send(t *testing.T, request *http.Request) (code int, text string) {
 }
 
 // untouched returns a participant that fails the test if it is called.
-func untouched(t *testing.T) *scripted {
+func untouched(t *testing.T) *stub.Funcs {
 	asked := func(context.Context, participants.Branch) error { t.Error("the participant was asked"); return nil }
-	return &scripted{
-		prepare: func(ctx context.Context, b participants.Branch) (participants.Vote, error) {
+	return &stub.Funcs{
+		OnPrepare: func(ctx context.Context, b participants.Branch) (participants.Vote, error) {
 			return participants.Yes(), asked(ctx, b)
 		},
-		commit: asked,
-		abort:  asked,
-		status: func(ctx context.Context, b participants.Branch) (participants.Status, error) { return 0, asked(ctx, b) },
-		list: func(ctx context.Context, _ string) ([]participants.Branch, error) {
+		OnCommit: asked,
+		OnAbort:  asked,
+		OnStatus: func(ctx context.Context, b participants.Branch) (participants.Status, error) { return 0, asked(ctx, b) },
+		OnRecover: func(ctx context.Context, _ string) ([]participants.Branch, error) {
 			return nil, asked(ctx, participants.Branch{})
 		},
-		recovers: true,
+		CanRecover: true,
 	}
 }
 
@@ -153,8 +154,8 @@ func TestHandlerRequiresAValidToken(t *testing.T) {
 	t.Setenv("DECREE_TEST_OLD", "old-token")
 	file := filepath.Join(t.TempDir(), "token")
 	var log bytes.Buffer
-	handler := httpparticipant.Handler(&scripted{
-		commit: func(context.Context, participants.Branch) error { return nil },
+	handler := httpparticipant.Handler(&stub.Funcs{
+		OnCommit: func(context.Context, participants.Branch) error { return nil },
 	}, httpparticipant.Options{
 		Tokens: []participants.Reference{participants.Reference("file:" + file), "env:DECREE_TEST_OLD"},
 		Log:    hclog.New(&hclog.LoggerOptions{Output: &log}),

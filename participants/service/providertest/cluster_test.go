@@ -21,6 +21,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/stub"
 	"github.com/decree-tx/decree/participants/service"
 )
 
@@ -212,9 +213,7 @@ type stockAnswer struct {
 }
 
 // stock is the order's other participant. Its payload says how and when it votes.
-type stock struct{}
-
-func (stock) Check([]byte) error { return nil }
+type stock struct{ stub.Yes }
 
 func (stock) Open(context.Context, participants.Registration, hclog.Logger) (participants.Participant, error) {
 	return stock{}, nil
@@ -238,12 +237,6 @@ func (stock) Prepare(ctx context.Context, b participants.Branch) (participants.V
 	}
 	return participants.Yes(), nil
 }
-
-func (stock) Commit(context.Context, participants.Branch) error              { return nil }
-func (stock) Abort(context.Context, participants.Branch) error               { return nil }
-func (stock) Recover(context.Context, string) ([]participants.Branch, error) { return nil, nil }
-func (stock) Recovers() bool                                                 { return true }
-func (stock) Close() error                                                   { return nil }
 
 type dialFunc func(context.Context, string, string) (net.Conn, error)
 
