@@ -65,9 +65,10 @@ var importRules = []importRule{
 	{"participants/participanttest/poll", ""},
 	{"participants/participanttest/testseed", ""},
 	{"participants/participanttest/tier", ""},
+	{"participants/participanttest/transcript", ""},
 	// Commands start throwaway servers too.
 	{"participants/participanttest/databases", "participants/loopback/ports"},
-	{"participants/participanttest/brokers", "participants/loopback/ports"},
+	{"participants/participanttest/brokers", "participants/loopback/ports participants/participanttest/transcript"},
 	{"participants/participanttest/proxy", "participants/participanttest"},
 	{"participants/participanttest/stub", "participants"},
 	{"participants/internal/differential", ""},

@@ -12,8 +12,8 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -50,7 +50,7 @@ func TestCtrlCReachesTheProgramOfAnExportOnce(t *testing.T) {
 		"--endpoints", l.Addr().String(), "--patience", poll.Timeout.String(), "--", "sh", "-c", `
 		trap 'echo got INT' INT; trap 'echo got TERM; exit 9' TERM
 		echo ready; while kill -0 $PPID; do sleep 0.02; done`)
-	var output clitest.Buffer
+	var output transcript.Buffer
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + t.TempDir()}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = tty, &output, &output
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}

@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 	"github.com/decree-tx/decree/transport/client"
 	"github.com/decree-tx/decree/transport/operatortoken"
 )
@@ -199,9 +200,9 @@ func scriptTxID(ts *testscript.TestScript, _ bool, args []string) {
 }
 
 // scriptStart runs a decree command inside the test process until the script ends.
-func scriptStart(ts *testscript.TestScript, args ...string) (stdout *clitest.Buffer, ended <-chan int) {
+func scriptStart(ts *testscript.TestScript, args ...string) (stdout *transcript.Buffer, ended <-chan int) {
 	ctx, stop := context.WithCancel(context.Background())
-	var out, stderr clitest.Buffer
+	var out, stderr transcript.Buffer
 	end := make(chan int, 1)
 	go func() { end <- commands.Run(ctx, args, strings.NewReader(""), &out, &stderr) }()
 	ts.Defer(func() {

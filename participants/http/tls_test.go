@@ -12,7 +12,6 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
-	"io"
 	"math/big"
 	"net"
 	"net/http"
@@ -20,7 +19,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -30,6 +28,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	httpparticipant "github.com/decree-tx/decree/participants/http"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 )
 
 // authority signs certificates.
@@ -230,7 +229,7 @@ func TestCertificatesRotate(t *testing.T) {
 	ca := filepath.Join(dir, "ca.pem")
 	certificate, key := filepath.Join(dir, "node.pem"), filepath.Join(dir, "node.key")
 	nodeCertificate, nodeKey := first.sign(t, "node 1")
-	var log safeBuffer
+	var log transcript.Buffer
 	config := httpparticipant.Config{
 		CA:          put(t, ca, bytes.Join([][]byte{first.pem, second.pem}, nil)),
 		Certificate: put(t, certificate, nodeCertificate),
@@ -281,7 +280,7 @@ func TestCertificatesRotate(t *testing.T) {
 // shown: not in an error, nor in the log.
 func TestTokenRotates(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "token")
-	var log safeBuffer
+	var log transcript.Buffer
 	var taken atomic.Value
 	taken.Store("Bearer hunter2-old")
 	url := serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -337,30 +336,10 @@ func TestTokenRotates(t *testing.T) {
 func TestUnencryptedTokenLogsAWarning(t *testing.T) {
 	t.Setenv("DECREE_TEST_TOKEN", "hunter2")
 	yes := true
-	var log safeBuffer
+	var log transcript.Buffer
 	openLogged(t, httpparticipant.Config{URL: "http://service.invalid", Insecure: &yes, Token: "env:DECREE_TEST_TOKEN"},
 		hclog.New(&hclog.LoggerOptions{Output: &log}))
 	if !strings.Contains(log.String(), "unencrypted") || strings.Contains(log.String(), "hunter2") {
 		t.Errorf("log %q; want a warning without the token", log.String())
 	}
-}
-
-// safeBuffer is a log buffer that is safe for concurrent use.
-type safeBuffer struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-var _ io.Writer = (*safeBuffer)(nil)
-
-func (b *safeBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.Write(p)
-}
-
-func (b *safeBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.String()
 }

@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -20,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 )
 
 // These tests check that a connection to the wrong server causes a retryable error and an alarm, never a
@@ -58,33 +58,15 @@ func (s mutableDSN) setDSN(t testing.TB, dsn string) {
 }
 
 // openWithLog opens a participant and captures its log.
-func openWithLog(t testing.TB, r participants.Registration) (*participant, *logBuffer) {
+func openWithLog(t testing.TB, r participants.Registration) (*participant, *transcript.Buffer) {
 	t.Helper()
-	j := &logBuffer{}
+	j := &transcript.Buffer{}
 	p, err := Driver{}.Open(t.Context(), r, hclog.New(&hclog.LoggerOptions{Output: j}))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { p.Close() })
 	return p.(*participant), j
-}
-
-// logBuffer is a buffer that is safe for concurrent use.
-type logBuffer struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (j *logBuffer) Write(p []byte) (int, error) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	return j.text.Write(p)
-}
-
-func (j *logBuffer) String() string {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	return j.text.String()
 }
 
 // wantNoOutcome checks that every call fails with a retryable error, not a heuristic outcome.

@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 )
 
 // Progress is shown only for commands that take longer than a second.
@@ -26,7 +26,7 @@ func TestProgress(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var told clitest.Buffer
+				var told transcript.Buffer
 				done := startProgress(&told, tt.terminal, "waiting")
 				time.Sleep(tt.takes)
 				done()

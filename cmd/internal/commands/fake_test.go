@@ -23,6 +23,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -241,19 +242,8 @@ func run(t *testing.T, f *fakeNode, stdin string, args ...string) ran {
 
 // runContext is run without a default endpoint. It is safe for concurrent use.
 func runContext(ctx context.Context, stdin string, args ...string) ran {
-	var stdout, stderr bytes.Buffer
-	exit := Run(ctx, args, strings.NewReader(stdin), &stdout, &serialWriter{to: &stderr})
+	var stdout bytes.Buffer
+	var stderr transcript.Buffer // A slow command writes its progress from another goroutine.
+	exit := Run(ctx, args, strings.NewReader(stdin), &stdout, &stderr)
 	return ran{exit, stdout.String(), clitest.StripProgress(stderr.String())}
-}
-
-// serialWriter is safe for concurrent use, as a file is. A slow command writes its progress from another goroutine.
-type serialWriter struct {
-	mu sync.Mutex
-	to *bytes.Buffer
-}
-
-func (w *serialWriter) Write(p []byte) (int, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.to.Write(p)
 }

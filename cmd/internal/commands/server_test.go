@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 	"github.com/decree-tx/decree/transport/certs"
 )
 
@@ -31,8 +32,8 @@ type running struct {
 	t      *testing.T
 	stop   context.CancelFunc
 	ended  chan int // gets the exit code
-	stdout clitest.Buffer
-	stderr clitest.Buffer
+	stdout transcript.Buffer
+	stderr transcript.Buffer
 }
 
 func start(t *testing.T, args ...string) *running {

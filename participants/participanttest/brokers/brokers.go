@@ -3,7 +3,6 @@
 package brokers
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -12,7 +11,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -20,6 +18,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 )
 
 // Server is a broker that belongs to one test.
@@ -32,7 +31,7 @@ type Server struct {
 	control func(arguments []string) *exec.Cmd // RabbitMQ only
 	guard   *exec.Cmd
 	alive   io.Closer // closing it kills the server, which also happens if this process dies
-	output  output
+	output  transcript.Buffer
 }
 
 // guardScript runs a server until its standard input ends.
@@ -264,22 +263,4 @@ func find(t testing.TB, program, server string) string {
 		t.Fatalf("no %s: install it, or leave the test out with -short: %s", program, out)
 	}
 	return filepath.Join(lines[len(lines)-1], program)
-}
-
-// output keeps what a server prints.
-type output struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (o *output) Write(b []byte) (int, error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.text.Write(b)
-}
-
-func (o *output) String() string {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.text.String()
 }

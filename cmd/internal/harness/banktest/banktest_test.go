@@ -24,6 +24,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/tier"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 )
 
 // These tests run the bank on real databases, nodes and services. The audit must pass despite
@@ -41,7 +42,7 @@ func TestMain(m *testing.M) {
 func lab(t *testing.T) string { return testcluster.Binary(t, testcluster.Lab, testcluster.Release) }
 
 // short returns the configuration for a run of a few seconds.
-func short(t *testing.T, out *testcluster.Transcript) Config {
+func short(t *testing.T, out *transcript.Buffer) Config {
 	t.Helper()
 	databases.Require(t, databases.Postgres, databases.MySQLOrMariaDB())
 	return Config{
@@ -52,7 +53,7 @@ func short(t *testing.T, out *testcluster.Transcript) Config {
 }
 
 // runUntil moves money until the transcript contains every text, and then audits.
-func runUntil(t *testing.T, cfg Config, out *testcluster.Transcript, texts ...string) Result {
+func runUntil(t *testing.T, cfg Config, out *transcript.Buffer, texts ...string) Result {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -72,7 +73,7 @@ func runUntil(t *testing.T, cfg Config, out *testcluster.Transcript, texts ...st
 }
 
 func TestBank(t *testing.T) {
-	out := &testcluster.Transcript{}
+	out := &transcript.Buffer{}
 	cfg := short(t, out)
 	cfg.minTransfers = 200
 	result, err := Run(t.Context(), cfg)
@@ -104,7 +105,7 @@ func TestBank(t *testing.T) {
 
 // TestBankWithFailovers kills the leader under load, over TLS.
 func TestBankWithFailovers(t *testing.T) {
-	out := &testcluster.Transcript{}
+	out := &transcript.Buffer{}
 	cfg := short(t, out)
 	cfg.KillLeaderEvery, cfg.TLS = minBetweenKills, true
 	if result := runUntil(t, cfg, out, "killed the leader"); len(result.FailoversMS) == 0 || result.Unknown != 0 {
@@ -139,7 +140,7 @@ func TestBankWithFaults(t *testing.T) {
 	}
 	for _, tls := range secure {
 		t.Run(fmt.Sprintf("tls=%t", tls), func(t *testing.T) {
-			out := &testcluster.Transcript{}
+			out := &transcript.Buffer{}
 			cfg := short(t, out)
 			cfg.Workers, cfg.Faults, cfg.FaultEvery, cfg.MySQL, cfg.TLS = 12, AllKinds(), time.Second, WithMySQL(), tls
 			cfg.Seed = seedOfAllKinds(cfg, faults)
@@ -152,7 +153,7 @@ func TestBankWithFaults(t *testing.T) {
 
 // Partitions must cause failovers. Reaching the requested number ends the run, and too few fail it.
 func TestBankStopsAfterEnoughFailovers(t *testing.T) {
-	out := &testcluster.Transcript{}
+	out := &transcript.Buffer{}
 	cfg := short(t, out)
 	cfg.For, cfg.Faults, cfg.FaultEvery, cfg.Failovers = time.Hour, []Kind{Partition}, time.Second, 2
 	result, err := Run(t.Context(), cfg)
@@ -171,7 +172,7 @@ func TestBankStopsAfterEnoughFailovers(t *testing.T) {
 // A participant is cut off from all nodes for longer than the short client timeout. Some clients
 // must get no outcome until the end of the run.
 func TestCutLinksCauseUnknownOutcomes(t *testing.T) {
-	out := &testcluster.Transcript{}
+	out := &transcript.Buffer{}
 	cfg := short(t, out)
 	cfg.Faults, cfg.FaultEvery = []Kind{CutLink}, 3*shortTimeout
 	for ; ; cfg.Seed++ {
@@ -187,7 +188,7 @@ func TestCutLinksCauseUnknownOutcomes(t *testing.T) {
 // After the transfers, the test leaves a prepared transaction in a database that nothing will
 // finish.
 func TestAuditDetectsALeftoverPreparedTransaction(t *testing.T) {
-	out := &testcluster.Transcript{}
+	out := &transcript.Buffer{}
 	cfg := short(t, out)
 	cfg.For, cfg.recovery = time.Second, 2*time.Second
 	out.OnWrite = func(line string) {
@@ -263,7 +264,7 @@ func TestForgedResponseIsDetected(t *testing.T) {
 
 // TestAuditDetectsMissingMoney steals a coin from a database when the traffic is over.
 func TestAuditDetectsMissingMoney(t *testing.T) {
-	out := &testcluster.Transcript{}
+	out := &transcript.Buffer{}
 	cfg := short(t, out)
 	cfg.For = time.Second
 	out.OnWrite = func(line string) {
@@ -301,7 +302,7 @@ func TestInterruptedRunCleansUp(t *testing.T) {
 		t.Run(moment, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			out := &testcluster.Transcript{OnWrite: func(line string) {
+			out := &transcript.Buffer{OnWrite: func(line string) {
 				if strings.Contains(line, moment) {
 					cancel()
 				}
@@ -338,7 +339,7 @@ func TestKilledRunLeavesNothingBehind(t *testing.T) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	moving := make(chan struct{})
 	var once sync.Once
-	out := &testcluster.Transcript{OnWrite: func(text string) {
+	out := &transcript.Buffer{OnWrite: func(text string) {
 		if strings.Contains(text, "workers are moving money") {
 			once.Do(func() { close(moving) })
 		}

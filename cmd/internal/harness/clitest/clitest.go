@@ -2,13 +2,11 @@
 package clitest
 
 import (
-	"bytes"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/decree-tx/decree/participants/participanttest/poll"
@@ -37,26 +35,6 @@ func (s Suite) Run() int {
 		*s.Dir = dir
 	}
 	return s.M.Run()
-}
-
-// Buffer collects the output of a running command. It is safe for concurrent use.
-type Buffer struct {
-	mu sync.Mutex
-	b  bytes.Buffer // guarded by mu
-}
-
-// Write appends p to the buffer.
-func (b *Buffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.b.Write(p)
-}
-
-// String returns everything written so far.
-func (b *Buffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.b.String()
 }
 
 var progressLine = regexp.MustCompile(`(?m)^decree: .* \(\S+ so far\)\n`)

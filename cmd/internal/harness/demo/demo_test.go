@@ -9,6 +9,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 )
 
 // These tests check that `make demo` succeeds, and leaves nothing running however it ends.
@@ -20,7 +21,7 @@ func TestMain(m *testing.M) { os.Exit(testcluster.Main(&binary, m.Run)) }
 
 func TestDemo(t *testing.T) {
 	dir := t.TempDir()
-	out := &testcluster.Transcript{}
+	out := &transcript.Buffer{}
 	err := Run(t.Context(), Config{Binary: binary, Dir: dir, Seed: 1, Out: out})
 	if err != nil {
 		t.Fatalf("%v\n%s\n%s", err, out, localcluster.Logs(dir))
@@ -48,7 +49,7 @@ func TestDemoStopped(t *testing.T) {
 			dir := t.TempDir()
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			out := &testcluster.Transcript{OnWrite: func(text string) {
+			out := &transcript.Buffer{OnWrite: func(text string) {
 				if strings.Contains(text, moment) {
 					cancel()
 				}

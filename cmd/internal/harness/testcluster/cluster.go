@@ -1,5 +1,5 @@
 // Package testcluster builds decree's programs and runs clusters of them that end with a test. It also
-// prints and records progress for decree-lab, and makes clients that do not retry.
+// prints progress for decree-lab, and makes clients that do not retry.
 //
 //	c := testcluster.Start(t, testcluster.Binary(t, testcluster.Decree, testcluster.Release), localcluster.Config{})
 //	testcluster.StartKV(t, c, "bank-a", "bank-b")

@@ -13,11 +13,11 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/tier"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -51,12 +51,12 @@ func TestExportSnapshots(t *testing.T) {
 
 // export starts a script under "decree tx export-snapshots". proceed writes a line to its standard
 // input, which is closed when the test ends.
-func (f exportFixture) export(t *testing.T, script string, args ...string) (cmd *exec.Cmd, proceed func(), output *clitest.Buffer) {
+func (f exportFixture) export(t *testing.T, script string, args ...string) (cmd *exec.Cmd, proceed func(), output *transcript.Buffer) {
 	cmd = exec.CommandContext(t.Context(), build(t, "failpoints"), append([]string{
 		"tx", "export-snapshots", "east", "west", "--endpoints", f.Nodes[0].Endpoint, "--patience", poll.Timeout.String(),
 		"--", "sh", "-ec", script, "sh"}, args...)...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // In the foreground of a terminal, decree would not pass on SIGINT.
-	output = new(clitest.Buffer)
+	output = new(transcript.Buffer)
 	cmd.Env, cmd.Stdout, cmd.Stderr = localcluster.Environment(), output, output
 	stdin, err := cmd.StdinPipe()
 	if err == nil {
@@ -69,7 +69,7 @@ func (f exportFixture) export(t *testing.T, script string, args ...string) (cmd 
 	return cmd, func() { fmt.Fprintln(stdin) }, output
 }
 
-func awaitOutput(t *testing.T, output *clitest.Buffer, text string) {
+func awaitOutput(t *testing.T, output *transcript.Buffer, text string) {
 	t.Helper()
 	poll.NoError(t, text, func() error {
 		if got := output.String(); !strings.Contains(got, text) {

@@ -14,12 +14,12 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/tier"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 )
 
 // TestFastAPIExample keeps 200 checkouts in progress in one process while the leader is killed. They
@@ -105,7 +105,7 @@ type shop struct {
 func startShop(t *testing.T, w *world) *shop {
 	python, address := must(t, installed.python), ports.ForTest(t)
 	cmd := exec.Command(python.args[0], "-m", "uvicorn", "checkout:app", "--no-access-log", "--port", fmt.Sprint(port(t, address)))
-	output := &testcluster.Transcript{}
+	output := &transcript.Buffer{}
 	cmd.Dir, cmd.Stdout, cmd.Stderr = installed.source(pythonLibrary+"/examples"), output, output
 	cmd.Env = slices.Concat(localcluster.Environment(), python.env, w.newProgram(t, stack{}, false).env)
 	check(t, cmd.Start())

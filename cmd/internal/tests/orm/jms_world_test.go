@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 )
 
 // A jmsWorld adds an Artemis broker to a world, as the participant "broker".
@@ -119,7 +120,7 @@ func (w *jmsWorld) startWorker(t testing.TB, manager string, listeners int, args
 type jvm struct {
 	*os.Process
 	exited chan struct{}
-	output *testcluster.Transcript
+	output *transcript.Buffer
 }
 
 func (j *jvm) kill() {
@@ -131,7 +132,7 @@ func (j *jvm) kill() {
 func (w *jmsWorld) startJVM(t testing.TB, class string, args ...string) *jvm {
 	classpath := w.project + "/target/classes:" + w.project + "/target/dependency/*"
 	cmd := exec.Command("env", append([]string{"java", "-cp", classpath, "io.github.decreetx.jmstests." + class}, args...)...)
-	output := &testcluster.Transcript{}
+	output := &transcript.Buffer{}
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.Env = t.TempDir(), output, output, append(localcluster.Environment(), w.env...)
 	check(t, cmd.Start())
 	j := &jvm{cmd.Process, make(chan struct{}), output}

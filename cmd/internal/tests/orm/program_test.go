@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 )
 
 // A request asks a scenario program to run one transaction block.
@@ -182,7 +182,7 @@ type program struct {
 	cmd       *exec.Cmd
 	routes    []string
 	stdin     io.Writer
-	stderr    *testcluster.Transcript
+	stderr    *transcript.Buffer
 	responses chan string // closed when the process has exited
 }
 
@@ -196,7 +196,7 @@ func (p *program) start() error {
 	cmd := exec.Command(l.args[0], slices.Concat(l.args[1:], []string{p.orm})...)
 	responses := make(chan string, 1) // An unread response must not delay an acknowledgement.
 	p.signals.Store(0)
-	p.stderr = &testcluster.Transcript{}
+	p.stderr = &transcript.Buffer{}
 	cmd.Dir, cmd.Env, cmd.Stderr = installed.dir, slices.Concat(localcluster.Environment(), l.env, p.env), p.stderr
 	if p.stdin, err = cmd.StdinPipe(); err != nil {
 		return err

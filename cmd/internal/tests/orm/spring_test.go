@@ -14,13 +14,13 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/proxy"
 	"github.com/decree-tx/decree/participants/participanttest/tier"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -141,7 +141,7 @@ func (w *world) jdbcURL(t testing.TB, d *database) string {
 func startSpringShop(t testing.TB, w *world, jar string, env []string, args ...string) *springShop {
 	address := ports.ForTest(t)
 	cmd := exec.Command("env", append([]string{"java", "-jar", jar, "--server.address=127.0.0.1", fmt.Sprint("--server.port=", port(t, address))}, args...)...)
-	output := &testcluster.Transcript{}
+	output := &transcript.Buffer{}
 	cmd.Dir, cmd.Stdout, cmd.Stderr = t.TempDir(), output, output
 	cmd.Env = slices.Concat(localcluster.Environment(), must(t, installed.java).env, w.newProgram(t, stack{}, false).env,
 		[]string{"ORDERS_URL=" + w.jdbcURL(t, w.orders), "BILLING_URL=" + w.jdbcURL(t, w.billing)}, env)

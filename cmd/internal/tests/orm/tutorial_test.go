@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/tier"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 )
 
 // TestTutorialPrograms runs the commands that docs/start/tutorial.md gives for each language in a copy
@@ -75,7 +76,7 @@ func startTutorial(t *testing.T) tutorial {
 	_, err = run(dir, nil, "sh", "-ec", `chmod +x scripts/*.sh; mkdir bin; ln -s "$0" bin/decree`, must(t, installed.decree))
 	check(t, err)
 
-	var output clitest.Buffer
+	var output transcript.Buffer
 	cmd := exec.Command("scripts/tutorial.sh", "-p", fmt.Sprint(clitest.FreeBasePort(t)), "start")
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = dir, localcluster.Environment(), &output, &output
 	check(t, cmd.Start())

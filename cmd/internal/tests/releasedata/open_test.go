@@ -26,12 +26,12 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/daemon"
 	"github.com/decree-tx/decree/cmd/internal/drivers"
 	"github.com/decree-tx/decree/cmd/internal/harness/releases"
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/transcript"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -191,7 +191,7 @@ func (r *reader) restoreBackup(t *testing.T) {
 		{"snapshot", "inspect", backup},
 		{"snapshot", "restore", backup, "--node-id", "n1", "--data-dir", dataDir, "--raft-advertise", address, "--log-store", r.store, "--yes"},
 	} {
-		var out testcluster.Transcript
+		var out transcript.Buffer
 		if exit := commands.Run(t.Context(), args, strings.NewReader(""), &out, &out); exit != 0 {
 			t.Fatalf("decree %v exited with %d:\n%s", args, exit, &out)
 		}
@@ -413,7 +413,7 @@ func startNode(t *testing.T, dataDir, raftAddress string, wall func() time.Time,
 	for name, driver := range all {
 		all[name] = routedDriver{driver, all.Traits(name), via}
 	}
-	var log testcluster.Transcript
+	var log transcript.Buffer
 	ctx, cancel := context.WithCancel(context.Background())
 	node, err := daemon.Open(limited(t), cfg, daemon.Options{
 		Drivers: all, Logger: hclog.New(&hclog.LoggerOptions{Output: &log}), Wall: wall, Exit: func(err error) { panic(err) },
