@@ -52,7 +52,7 @@ func TestHTTPResponseArrivesBeforeTheDeadline(t *testing.T) {
 	x := newTestCluster(t)
 	id := newID(t)
 	x.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Err: errors.New("disk full"), Stay: true})
-	withGrowingDeadline(func(d time.Duration) (late bool) {
+	withGrowingDeadline(t, func(d time.Duration) (late bool) {
 		req, err := http.NewRequestWithContext(x.ctx(), http.MethodPost, x.follower().web+"/v1/transactions", strings.NewReader(fmt.Sprintf(
 			`{"txid":%q,"branches":[{"participant":"a"},{"participant":"b"}]}`, id)))
 		if err != nil {
@@ -86,10 +86,15 @@ func TestHTTPResponseArrivesBeforeTheDeadline(t *testing.T) {
 }
 
 // withGrowingDeadline makes a call with a deadline of two seconds, within which the node should
-// report the decision. If the machine was too slow, it doubles the deadline and retries, up to
-// about a minute.
-func withGrowingDeadline(call func(d time.Duration) (late bool)) {
-	for d := 2 * time.Second; call(d) && d < time.Minute; d *= 2 {
+// report the decision. If the machine was too slow, it doubles the deadline and retries. It fails
+// the test if the call is still late with a deadline of about a minute. Any goroutine may call it.
+func withGrowingDeadline(t *testing.T, call func(d time.Duration) (late bool)) {
+	t.Helper()
+	for d := 2 * time.Second; call(d); d *= 2 {
+		if d >= time.Minute {
+			t.Errorf("the node did not report the decision before a deadline of %s", d)
+			return
+		}
 	}
 }
 
@@ -109,7 +114,7 @@ func TestOneTxIDAtEveryNodeWhileCommitsFail(t *testing.T) {
 				req := transferRequest(id)
 				req.Wait = wait
 				var answer *decreev1.SubmitResponse
-				withGrowingDeadline(func(d time.Duration) (late bool) {
+				withGrowingDeadline(t, func(d time.Duration) (late bool) {
 					ctx, cancel := context.WithTimeout(x.ctx(), d)
 					defer cancel()
 					var err error

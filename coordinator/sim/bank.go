@@ -65,10 +65,13 @@ func (w *World) openBank() {
 	w.register(brokerName)
 	for _, name := range ledgerNames {
 		w.register(name)
-		w.await(finishTimeout, func() bool {
+		checked := w.await(finishTimeout, func() bool {
 			p, _ := w.running()[0].node.Machine.Participant(name)
 			return p.Lineage.Scope != 0
 		})
+		if !checked {
+			w.violation("the leader did not begin to check the commits of %s", name)
+		}
 	}
 }
 

@@ -57,6 +57,9 @@ func TestChaosLeavesNothing(t *testing.T) {
 			for lines.Scan() && !strings.Contains(lines.Text(), " ok ") {
 				t.Log(lines.Text())
 			}
+			if !strings.Contains(lines.Text(), " ok ") {
+				t.Error("its output ended before a cell had passed, so the signal interrupts nothing")
+			}
 			if err := cmd.Process.Signal(s); err != nil {
 				t.Fatal(err)
 			}
