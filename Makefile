@@ -69,7 +69,7 @@ release-data: databases ## make a release write the data that every later versio
 	$(if $(RELEASE),,$(error name a release in scripts/releases.txt, as in make release-data RELEASE=0.7.0))
 	$(GO) test -vet=off -count=1 ./cmd/internal/tests/releasedata -write $(RELEASE)
 
-screenshots: build ## take the README's screenshots of the web UI
+screenshots: ## take the README's screenshots of the web UI
 	scripts/chromium.sh
 	$(GO) test -C cmd/internal/tests/webui -count=1 -run '^TestScreenshots$$' . -screenshots $(CURDIR)/transport/web/screenshots
 

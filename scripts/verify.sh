@@ -29,7 +29,7 @@ step coordinator 'the simulators of failovers, disasters and loads' make test AR
 step participants 'the drivers, and generated races against the databases alone' make test ARGS=./participants/...
 step transport 'the APIs and the Go libraries' make test ARGS='./transport/... ./scripts/...'
 step product 'real processes: commands, upgrades, disasters, DBA operations, messages and every ORM' make test ARGS=./cmd/...
-step web-ui 'the web UI, in Chromium' sh -c 'make build && scripts/chromium.sh && scripts/test.sh -C cmd/internal/tests/webui'
+step web-ui 'the web UI, in Chromium' sh -c 'scripts/chromium.sh && scripts/test.sh -C cmd/internal/tests/webui'
 step race 'every package with the race detector' env DECREE_TEST_TIER=$repeated make test ARGS=-race
 step chaos 'faults at every step of the protocol, and again with raft-wal over TLS' \
   sh -c "scripts/chaos.sh $chaos --seed \$DECREE_TEST_SEED && scripts/chaos.sh --slice 4 --parts 1 --log-store wal --tls --seed \$DECREE_TEST_SEED"

@@ -3,7 +3,6 @@ package testcluster
 import (
 	"bytes"
 	"errors"
-	"flag"
 	"fmt"
 	"io/fs"
 	"os"
@@ -41,7 +40,7 @@ func (v Variant) flags() []string {
 		flags = append(flags, "-tags=failpoints,pebblegozstd")
 	}
 	if v&Race != 0 {
-		// These are the race_flags of scripts/test.sh. Any others would compile every dependency again.
+		// These are the race flags of scripts/test.sh. Any others would compile every dependency again.
 		flags = append(flags, "-race", "-gcflags=all=-dwarf=false -l", "-gcflags=std=-dwarf=false")
 	}
 	return flags
@@ -72,13 +71,8 @@ func Binary(t TB, dir string, v Variant) string {
 	return path
 }
 
-// Main builds a release binary, runs the package's tests and returns their exit code. It skips all
-// of them under -short.
+// Main builds a release binary, runs the package's tests and returns their exit code.
 func Main(binary *string, run func() int) int {
-	if flag.Parse(); flag.Lookup("test.short").Value.String() == "true" {
-		fmt.Println("nothing here is short")
-		return 0
-	}
 	var err error
 	if *binary, err = Build(Decree, Release); err != nil {
 		fmt.Fprintln(os.Stderr, err)
