@@ -7,7 +7,7 @@ import (
 )
 
 // OldestPeer is the first release whose level is the server's [Config.MinLevel].
-const OldestPeer = "0.6.0"
+const OldestPeer = "0.7.0"
 
 // oldPeerError reports that the node with this ID is below [Config.MinLevel]. It matches [ErrTooOld].
 type oldPeerError string

@@ -47,7 +47,7 @@ func atLevels(levels map[string]uint32) func(*cluster.Config) {
 
 func checkTooOld(t *testing.T, err error, id string) {
 	t.Helper()
-	if err == nil || !strings.Contains(err.Error(), "node "+id+" runs a release before 0.6.0") || !strings.Contains(err.Error(), "stop all nodes") {
+	if err == nil || !strings.Contains(err.Error(), "node "+id+" runs a release before 0.7.0") || !strings.Contains(err.Error(), "stop all nodes") {
 		t.Errorf("got %v, want an error that says that %s is too old", err, id)
 	}
 }

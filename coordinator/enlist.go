@@ -164,7 +164,8 @@ func (d *txDrive) takeTurnToAppend(ctx context.Context, added []txn.Branch) (don
 	for i := range added {
 		b := &added[i]
 		r, _ := d.t.View.Participant(b.Participant)
-		if b.Appendable = b.Appendable && !b.External && d.t.Drivers.Traits(r.Driver).Appends && d.t.View.AllowsLabels(); b.Appendable {
+		b.Appendable = b.Appendable && !b.External && d.t.Drivers.Traits(r.Driver).Appends
+		if b.Appendable {
 			b.Mode, appends = r.Mode, true
 		}
 	}

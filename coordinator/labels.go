@@ -17,7 +17,7 @@ const lateLabelWait = time.Second
 // Labels never fail a transaction, so Label reports nothing. It does nothing for another owner's transaction.
 func (c *Coordinator) Label(ctx context.Context, id txn.TxID, labels txn.Labels) {
 	t := c.current()
-	if t == nil || labels == "" || !t.View.AllowsLabels() {
+	if t == nil || labels == "" {
 		return
 	}
 	if !t.holdLabels(CallerOf(ctx).Owner, id, labels) {

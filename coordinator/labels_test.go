@@ -108,20 +108,3 @@ func TestOnlyTheOwnerOfAnUncommittedTransactionCanLabelIt(t *testing.T) {
 		}
 	})
 }
-
-func TestARollingUpgradeLogsNoLabelsAndAppendsNothing(t *testing.T) {
-	ct.RunWithDatabases(t, func(r *ct.Rig) {
-		r.Log.Upgrading, r.Drivers["mailbox"] = true, appendingMailbox{r.Mail}
-		o := r.PreparedBlock()
-		o.Labels = appLabel
-		if _, err := r.CommitBlock(o, mail("1"), mail("2")); !errors.Is(err, txn.ErrDuplicateBranch) {
-			t.Errorf("two messages: %v", err)
-		}
-		r.Coordinator.Label(context.Background(), o.ID, orderLabel)
-		res, err := r.CommitBlock(o, mail("1"))
-		r.MustDecide(res, err, txn.Commit)
-		if tx := res.Transaction; tx.Labels() != "" || tx.Branches[2].Appendable {
-			t.Errorf("the labels are %q, and the branch is %+v", tx.Labels(), tx.Branches[2])
-		}
-	})
-}

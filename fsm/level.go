@@ -3,9 +3,6 @@ package fsm
 import (
 	"errors"
 	"fmt"
-	"slices"
-
-	"github.com/decree-tx/decree/fsm/txn"
 )
 
 // Level is the format version of a cluster's log entries and snapshots. It lets nodes of two
@@ -31,22 +28,12 @@ type Level uint32
 const (
 	// levelFirst is the original format, at which every log starts.
 	levelFirst Level = 1
-	// Baseline is the level of release 0.6.0, and the lowest at which a cluster serves requests. Nodes refuse peers
+	// Baseline is the level of release 0.7.0, and the lowest at which a cluster serves requests. Nodes refuse peers
 	// that cannot read it, so a leader raises a new cluster or older data to it without asking them. Only the
 	// state machine deals with lower levels; see oldlevels.go.
-	Baseline Level = 28
-	// LevelSafeDefaults allows the settings of a registration that release 0.6.0 rejects, such as "accept". It changes
-	// no encoding, so the proposer checks it.
-	LevelSafeDefaults Level = 29
-	// LevelEvidence records what the databases have shown after a disaster, such as the branches of an adopted commit.
-	LevelEvidence Level = 30
-	// LevelOmittedPayloads allows txn.Stage.WithoutPayloads. An older leader would prepare such a branch with an empty
-	// payload. It changes no encoding, so the proposer checks it.
-	LevelOmittedPayloads Level = 31
-	// LevelLabels adds labels, and appendable branches.
-	LevelLabels Level = 32
+	Baseline Level = 32
 	// Newest is the highest level that this binary supports.
-	Newest = LevelLabels
+	Newest = Baseline
 )
 
 // ErrLevel means that a command needs a higher level than the cluster has. It is returned wrapped.
@@ -70,38 +57,8 @@ func neededLevel(c Command) Level {
 	switch c := c.(type) {
 	case RaiseLevel:
 		return c.Level
-	case txn.Label:
-		return LevelLabels
-	case txn.Stage:
-		if c.Labels != "" {
-			return LevelLabels
-		}
-	case txn.Enlist:
-		if c.Branch.Appendable {
-			return LevelLabels
-		}
-	case txn.Prepare:
-		if slices.ContainsFunc(c.Branches, func(b txn.Branch) bool { return b.Appendable }) {
-			return LevelLabels
-		}
-	case SetLineage:
-		if describesTables(c.Old) || describesTables(c.New) {
-			return LevelEvidence
-		}
-		return neededOldLevel(c)
-	case txn.AbortHeld, txn.RecordAsked:
-		return LevelEvidence
-	case txn.Adopt:
-		if len(c.Found) > 0 {
-			return LevelEvidence
-		}
-		return neededOldLevel(c)
 	case Audited:
 		return max(neededOldLevel(c), neededLevel(c.Command))
-	case txn.Dismissal:
-		if c == txn.DismissUnread {
-			return LevelEvidence
-		}
 	}
 	return neededOldLevel(c)
 }
@@ -129,14 +86,9 @@ func allows(has Level, c Command) error {
 	if _, raises := c.(RaiseLevel); raises {
 		return nil
 	}
-	return has.Require(neededLevel(c))
-}
-
-// Require returns an error that wraps ErrLevel if a cluster at level l is below the needed one.
-func (l Level) Require(needed Level) error {
-	if needed <= l {
-		return nil
+	if needed := neededLevel(c); needed > has {
+		return fmt.Errorf("%w: it requires level %d and the cluster is at level %d; the level rises automatically once every node is running and supports it",
+			ErrLevel, needed, has)
 	}
-	return fmt.Errorf("%w: it requires level %d and the cluster is at level %d; the level rises automatically once every node is running and supports it",
-		ErrLevel, needed, l)
+	return nil
 }

@@ -70,9 +70,6 @@ func lineageToProto(l Lineage) *fsmpb.Lineage {
 	return pb
 }
 
-// describesTables reports whether a lineage needs LevelEvidence.
-func describesTables(l Lineage) bool { return l.Tables != txn.Tables{} || l.Refreshed != 0 }
-
 func lineageFromProto(pb *fsmpb.Lineage) (Lineage, error) {
 	if pb == nil {
 		return Lineage{}, nil

@@ -37,7 +37,7 @@ func skewed(random *rand.Rand, n int) (i int) {
 // later than their neighbors, and some are stored twice.
 func randomHistory(t *testing.T, random *rand.Rand, transactions int) *journal {
 	j := newJournal(t)
-	j.must(RaiseLevel{Level: LevelLabels})
+	j.must(RaiseLevel{Level: levelLabels})
 	var late [][]Command
 	for n := range transactions {
 		j.now = j.now.Add([]time.Duration{10 * time.Millisecond, time.Millisecond, 500 * time.Millisecond, 40 * time.Second}[skewed(random, 4)])
@@ -170,7 +170,7 @@ func TestARareMatchIsFoundWithoutAScan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		j, r := historyJournal(t)
 		defer r.close()
-		j.must(RaiseLevel{Level: LevelLabels})
+		j.must(RaiseLevel{Level: levelLabels})
 		j.must(put("shop"), put("hotel"))
 		rare := idAt(j.now, 0)
 		j.must(txn.Stage{ID: rare, Branches: []txn.Branch{txn.NewBranch("hotel", nil)}, Timeout: time.Second, Labels: listApps[0]},

@@ -77,6 +77,14 @@ const (
 	levelLocations Level = 27
 	// levelMaintenance adds SetPause and ReportLoss's Possible.
 	levelMaintenance Level = 28
+	// Level 29 changes no encoding. It allows registrations with "accept", and makes batches the default.
+
+	// levelEvidence records what the databases have shown after a disaster, such as the branches of an adopted commit.
+	levelEvidence Level = 30
+	// Level 31 changes no encoding. It allows txn.Stage.WithoutPayloads.
+
+	// levelLabels adds labels, and appendable branches.
+	levelLabels Level = 32
 )
 
 // hasHistory reports whether finished transactions move to the history store.
@@ -87,6 +95,12 @@ func (l Level) sharesLineages() bool { return l >= levelVerify }
 
 // hasRecovery reports whether the state has a txn.Recovery.
 func (l Level) hasRecovery() bool { return l >= levelRecovery }
+
+// hasEvidence reports whether the state keeps txn.Scan's LastDecided and Halt.
+func (l Level) hasEvidence() bool { return l >= levelEvidence }
+
+// inheritsPauses reports whether a new name of a paused database is paused too.
+func (l Level) inheritsPauses() bool { return l >= levelEvidence }
 
 // migrateOldLevel adds what the state lacked at the level from, which it has just left.
 func (s *state) migrateOldLevel(from Level) {
@@ -129,6 +143,12 @@ func checkHeaderLevel(h *fsmpb.Header) error {
 
 // neededOldLevel is neededLevel for the levels up to Baseline.
 func neededOldLevel(c Command) Level {
+	if needsLevelLabels(c) {
+		return levelLabels
+	}
+	if needsLevelEvidence(c) {
+		return levelEvidence
+	}
 	if p, ok := c.(txn.Prepare); ok && slices.ContainsFunc(p.Votes, func(v txn.BranchVote) bool { return v.Record != "" }) {
 		return levelLocations
 	}
@@ -254,6 +274,36 @@ func neededOldLevel(c Command) Level {
 		return levelFirst
 	}
 }
+
+func needsLevelLabels(c Command) bool {
+	switch c := c.(type) {
+	case txn.Label:
+		return true
+	case txn.Stage:
+		return c.Labels != ""
+	case txn.Enlist:
+		return c.Branch.Appendable
+	case txn.Prepare:
+		return slices.ContainsFunc(c.Branches, func(b txn.Branch) bool { return b.Appendable })
+	}
+	return false
+}
+
+func needsLevelEvidence(c Command) bool {
+	switch c := c.(type) {
+	case txn.AbortHeld, txn.RecordAsked:
+		return true
+	case SetLineage:
+		return describesTables(c.Old) || describesTables(c.New)
+	case txn.Adopt:
+		return len(c.Found) > 0
+	case txn.Dismissal:
+		return c == txn.DismissUnread
+	}
+	return false
+}
+
+func describesTables(l Lineage) bool { return l.Tables != txn.Tables{} || l.Refreshed != 0 }
 
 func needsLevelResend(c Command) bool {
 	marked := func(b txn.Branch) bool { return b.Last || b.Resendable }

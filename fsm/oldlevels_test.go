@@ -50,6 +50,7 @@ func TestOnlyOneFileNamesOldLevels(t *testing.T) {
 func TestOldLevelsAreRecognized(t *testing.T) {
 	for source, want := range map[string]bool{
 		"s.level >= levelHistory":        true,
+		"fsm.LevelLabels":                true,
 		"fsm.LevelMaintenance":           true,
 		"fsm.Level(18)":                  true,
 		"const xa fsm.Level = 22":        true,

@@ -80,12 +80,12 @@ func TestNewNameOfAPausedDatabaseJoinsItsPause(t *testing.T) {
 	}
 	tables := txn.Tables{Server: 1, Storage: 2, Loaded: 3, Seen: 4, Suspected: 5, Replaced: true, Watched: true}
 	inspected := SetLineage{Participant: "a", Identity: "at a", Old: Lineage{Scope: 1}, New: Lineage{Scope: 1, Tables: tables, Refreshed: 6}}
-	j.must(RaiseLevel{Level: LevelEvidence - 1}, put("a"), SetLineage{Participant: "a", Identity: "at a", New: inspected.Old})
+	j.must(RaiseLevel{Level: levelEvidence - 1}, put("a"), SetLineage{Participant: "a", Identity: "at a", New: inspected.Old})
 	j.must(SetPause{Participant: "a", Paused: true}, alias("earlier")) // Every release must apply this in the same way.
 	if err := j.apply(inspected)[0].Err; !errors.Is(err, ErrLevel) {
 		t.Errorf("below its level, a description of the tables returned %v", err)
 	}
-	j.must(RaiseLevel{Level: LevelEvidence}, inspected, alias("later"), put("other"))
+	j.must(RaiseLevel{Level: levelEvidence}, inspected, alias("later"), put("other"))
 	j.restart()
 	if p, _ := j.m.Participant("a"); p.Lineage != inspected.New || !slices.Equal(j.pausedNames(), []string{"a", "later"}) {
 		t.Errorf("the lineage is %+v, and %v are paused", p.Lineage, j.pausedNames())

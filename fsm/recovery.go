@@ -80,7 +80,7 @@ func (s *state) noteCommit(c txn.Command, prev, next *txn.Transaction) (allowed 
 
 // noteLostDecision remembers that the participants have to be asked about a transaction that was just decided.
 func (s *state) noteLostDecision(prev, next *txn.Transaction) {
-	if s.level >= LevelEvidence && next.MayHaveMoreBranches() && (prev == nil || !prev.State.Decided()) {
+	if s.level.hasEvidence() && next.MayHaveMoreBranches() && (prev == nil || !prev.State.Decided()) {
 		s.recovery.Scan.LastDecided = next.Decided.Index
 	}
 }
@@ -93,7 +93,7 @@ func (s *state) applyRecovery(c txn.RecoveryCommand) {
 	case s.cluster.Halted == wasHalted:
 	case wasHalted:
 		s.recovery.Scan.Halt = txn.Stamp{}
-	case s.level >= LevelEvidence:
+	case s.level.hasEvidence():
 		s.recovery.Scan.Halt = txn.Stamp{Index: s.index, Epoch: s.cluster.Epoch, At: s.cluster.Now}
 	}
 }

@@ -43,7 +43,7 @@ func TestHaltedStateNeitherDecidesNorExpires(t *testing.T) {
 func TestRecoverySurvivesASnapshot(t *testing.T) {
 	j, _ := reopened(t)
 	j.m.DismissOldCluster()
-	j.must(RaiseLevel{Level: LevelEvidence})
+	j.must(RaiseLevel{Level: levelEvidence})
 	shop, other := txn.OwnerOf("client/shop"), txn.OwnerOf("client/other")
 	run := func(key string) txn.TxID { return txn.KeyedID(shop, key, j.now) }
 	j.must(
@@ -102,7 +102,7 @@ func TestUnfinishedCommitsAreLimitedAndSurviveASecondRestore(t *testing.T) {
 
 func TestDamagedAbortBlocksItsKeyAfterTheRestoreHasExpired(t *testing.T) {
 	j, _ := reopened(t)
-	j.must(RaiseLevel{Level: LevelEvidence})
+	j.must(RaiseLevel{Level: levelEvidence})
 	id := txn.KeyedID(txn.Owner{}, "order-1", j.now)
 	j.must(txn.Arbitrate{ID: id, Decision: txn.Abort}, txn.Adopt{ID: id, Found: []txn.FoundBranch{{Participant: "bank", Number: 1, Ended: txn.Commit}}})
 	j.now = j.now.Add(48 * time.Hour)
@@ -115,7 +115,7 @@ func TestDamagedAbortBlocksItsKeyAfterTheRestoreHasExpired(t *testing.T) {
 func TestOnlyACertainHaltOfTheRestoredStateIsKept(t *testing.T) {
 	for _, after := range []string{"", "doubt", "dismissal", "second restore"} {
 		j := newJournal(t)
-		j.must(RaiseLevel{Level: LevelEvidence})
+		j.must(RaiseLevel{Level: levelEvidence})
 		before := j.m.AppliedIndex()
 		j.must(txn.ReportFinding{Finding: txn.Finding{Node: "n2", Index: 5, Term: 2}, Halt: true})
 		var err error

@@ -149,7 +149,7 @@ func (s *state) putParticipant(p Participant, replaces bool) (Participant, error
 	} else if len(s.participants) >= MaxParticipants {
 		return Participant{}, ErrTooManyParticipants
 	}
-	if s.level >= LevelEvidence && !p.IsPaused() && (!ok || s.participants[place].Identity != p.Identity) {
+	if s.level.inheritsPauses() && !p.IsPaused() && (!ok || s.participants[place].Identity != p.Identity) {
 		p.Paused = PauseOf(s.participants, p.Identity)
 	}
 	s.revision++

@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -50,17 +49,6 @@ func (m *member) listed(x *testCluster, query string) string {
 	return strings.Join(found, "")
 }
 
-func (x *testCluster) awaitNewestLevel() {
-	poll.Until(x.t, "the newest level on every node", func() bool {
-		for _, m := range x.members {
-			if m.node.Machine.Level() != fsm.Newest {
-				return false
-			}
-		}
-		return true
-	})
-}
-
 func (x *testCluster) failOver() {
 	leader := x.leader(nil)
 	for id := range x.members {
@@ -73,7 +61,6 @@ func (x *testCluster) failOver() {
 
 func TestLabelsFindTransactionsAfterAFailover(t *testing.T) {
 	x := newFailoverCluster(t)
-	x.awaitNewestLevel()
 	via := x.follower()
 	branch := fmt.Sprintf(`{"participant": %q, "json": {}}`, transferRequest(newID(t)).GetBranches()[0].GetParticipant())
 	begin := func(labels string) string {
@@ -125,7 +112,6 @@ func TestLabelsFindTransactionsAfterAFailover(t *testing.T) {
 
 func TestMessagesForOneBrokerAreAppendedOnceAndInOrder(t *testing.T) {
 	x := newFailoverCluster(t)
-	x.awaitNewestLevel()
 	x.startBroker()
 	via := x.follower()
 	txid := fmt.Sprint(via.call(x, ":begin", `{"secret": "0123456789abcdef"}`, 200, "")["txid"])

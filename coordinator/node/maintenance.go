@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -58,8 +57,8 @@ func (n *Node) Resume(ctx context.Context, by fsm.Operator, name string, how coo
 // marker tables, it registers the names again.
 func (n *Node) acceptContents(ctx context.Context, by fsm.Operator, name string) error {
 	names, _, err := n.sharedPause(name, true)
-	if err = cmp.Or(err, n.Machine.Level().Require(fsm.LevelEvidence)); err != nil {
-		return n.explainLevel(err)
+	if err != nil {
+		return err
 	}
 	if err := n.Note(ctx, by, "accept contents", name, "giving up the earlier commits"); err != nil {
 		return err

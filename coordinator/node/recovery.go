@@ -28,14 +28,6 @@ func (s recoveryState) Record(ctx context.Context, epoch uint64, c txn.RecoveryC
 	return err
 }
 
-func (s recoveryState) AllowsEvidence() bool { return s.Level() >= fsm.LevelEvidence }
-
-func (s recoveryState) TryToAllowEvidence(ctx context.Context) {
-	if uint32(s.Level()) < s.n.cfg.Cluster.Level {
-		_ = s.n.tryToRaiseLevel(ctx) // raiseLevel logs why that fails.
-	}
-}
-
 func (s recoveryState) DecidedWithoutBranches(before txn.TxID) ([]*txn.Transaction, txn.TxID) {
 	page, next, _ := s.List(fsm.Query{Before: before, Limit: 1000, Match: (*txn.Transaction).MayHaveMoreBranches})
 	return page, next

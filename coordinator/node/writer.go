@@ -208,7 +208,6 @@ func isPause(c fsm.Command) bool {
 func (w *writer) commands(batch []proposal) []fsm.Command {
 	commands := make([]fsm.Command, len(batch))
 	decided := map[txn.TxID]bool{}
-	omits := w.machine.Level() >= fsm.LevelOmittedPayloads
 	for i, p := range slices.Backward(batch) {
 		commands[i] = p.command
 		switch c := p.command.(type) {
@@ -219,7 +218,7 @@ func (w *writer) commands(batch []proposal) []fsm.Command {
 				decided[m.ID] = true
 			}
 		case txn.Stage:
-			if omits && decided[c.ID] && !c.Interactive {
+			if decided[c.ID] && !c.Interactive {
 				commands[i] = c.WithoutPayloads()
 			}
 		}

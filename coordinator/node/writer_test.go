@@ -12,7 +12,6 @@ import (
 	"time"
 	"weak"
 
-	"github.com/hashicorp/raft"
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/coordinator"
@@ -123,17 +122,15 @@ func TestWriterOmitsThePayloadsThatAnEntryDrops(t *testing.T) {
 	small, other, large := stage(10), stage(20), stage(maxEntryBytes)
 	batch := txn.CommitBatch{Members: []txn.Member{{ID: small.ID}, {ID: large.ID}}}
 	for name, tc := range map[string]struct {
-		level    fsm.Level
 		commands []fsm.Command
 		want     []int // the size of each staging's first payload in the first entry
 	}{
-		"a decision":                 {fsm.Newest, []fsm.Command{large, other, commit(large)}, []int{0, 20}},
-		"a batch":                    {fsm.Newest, []fsm.Command{small, other, large, batch}, []int{0, 20, 0}},
-		"a decision before it":       {fsm.Newest, []fsm.Command{commit(small), small}, []int{10}},
-		"a decision that is cut off": {fsm.Newest, []fsm.Command{small, large, commit(small)}, []int{10}},
-		"a cluster with older nodes": {fsm.LevelOmittedPayloads - 1, []fsm.Command{small, commit(small)}, []int{10}},
+		"a decision":                 {[]fsm.Command{large, other, commit(large)}, []int{0, 20}},
+		"a batch":                    {[]fsm.Command{small, other, large, batch}, []int{0, 20, 0}},
+		"a decision before it":       {[]fsm.Command{commit(small), small}, []int{10}},
+		"a decision that is cut off": {[]fsm.Command{small, large, commit(small)}, []int{10}},
 	} {
-		w := newWriter(nil, machineAt(t, tc.level))
+		w := newWriter(nil, fsm.New(fsm.Options{}))
 		w.close()
 		w.closed = false // run has returned, so only the test reads the queue
 		for _, c := range tc.commands {
@@ -153,24 +150,11 @@ func TestWriterOmitsThePayloadsThatAnEntryDrops(t *testing.T) {
 	}
 }
 
-func machineAt(t *testing.T, level fsm.Level) *fsm.Machine {
-	m := fsm.New(fsm.Options{})
-	for i, c := range []fsm.Command{fsm.Lead{Node: "n1", Cluster: "c"}, fsm.RaiseLevel{Level: level}} {
-		data, err := fsm.Encode(fsm.Entry{Header: txn.Header{Epoch: 1, Time: 1}, Commands: []fsm.Command{c}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		m.Apply(&raft.Log{Index: uint64(i + 1), Term: 1, Data: data})
-	}
-	return m
-}
-
 // The batch's commit is rejected because a member is unknown, which leaves the other staged without its payloads.
 func TestNewLeaderAbortsATransactionWhosePayloadsWereOmitted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestCluster(t, nil)
 		old, s := x.leader(nil), transfer(idOfAge(time.Second))
-		poll.Until(t, "the newest level", func() bool { return old.Machine.Level() == fsm.Newest })
 		w, ignore, rejected := old.writer, func(fsm.Result, error) {}, make(chan error)
 		batch := txn.CommitBatch{ID: txn.BatchID(w.Now(), 1), Participants: []string{"a", "b"}, Members: []txn.Member{{ID: s.ID}, {ID: newID()}}}
 		w.send([]proposal{

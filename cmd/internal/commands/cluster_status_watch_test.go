@@ -63,7 +63,7 @@ func TestStatusNamesNodesBeforeTheBaseline(t *testing.T) {
 	for level, tooOld := range map[uint32]bool{1: true, uint32(fsm.Baseline): false} {
 		status := &decreev1.StatusResponse{Node: "n1", NewestLevel: level, Nodes: []*decreev1.Node{{Id: "n1", Voter: true}, {Id: "n2", Voter: true}}}
 		got := run(t, &fakeNode{status: status}, "", "status")
-		if strings.HasPrefix(got.stdout, "n1 runs a release before 0.6.0") != tooOld || strings.Contains(got.stdout, "Start n2") == tooOld {
+		if strings.HasPrefix(got.stdout, "n1 runs a release before 0.7.0") != tooOld || strings.Contains(got.stdout, "Start n2") == tooOld {
 			t.Errorf("at level %d: exit %d:\n%s%s", level, got.exit, got.stdout, got.stderr)
 		}
 	}

@@ -91,7 +91,7 @@ func TestAssessment(t *testing.T) {
 		{"the registry has changed", "n1", 3, 1, func(r round) { r[1].Report.SelfCheck = &cluster.SelfCheck{Revision: 1, CannotLead: fault} },
 			"1 more node can fail (still checking)"},
 		{"an old release", "n1", 3, 4, func(r round) { fail(r, 2, cluster.ErrTooOld) },
-			"no node to spare | n3 is not replicating: a release before 0.6.0 cannot run beside that of n1."},
+			"no node to spare | n3 is not replicating: a release before 0.7.0 cannot run beside that of n1."},
 		{"settings differ", "n1", 3, 1, func(r round) { r[1].Report.Settings = map[string]string{"retention": "10m", "newer": "1"} },
 			"1 more node can fail | The setting retention differs between the nodes: 24h on n1 and n3; 10m on n2."},
 	} {

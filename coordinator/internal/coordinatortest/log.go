@@ -17,12 +17,11 @@ import (
 // MemLog implements coordinator.Log and coordinator.View with a single in-memory replica. It replicates one entry at a time, and each
 // entry takes Latency.
 type MemLog struct {
-	Latency   time.Duration
-	Batches   bool // commands that wait together share an index, and are all applied before any is answered
-	Upgrading bool // some node cannot read labels or appendable branches yet
-	wake      chan struct{}
-	quit      chan struct{}
-	stopped   chan struct{}
+	Latency time.Duration
+	Batches bool // commands that wait together share an index, and are all applied before any is answered
+	wake    chan struct{}
+	quit    chan struct{}
+	stopped chan struct{}
 
 	Mu                  sync.Mutex // guards the fields below
 	queue               []queued
@@ -281,12 +280,6 @@ func (l *MemLog) Participant(name string) (participants.Registration, bool) {
 	r, ok := l.Registrations[name]
 	return r, ok
 }
-
-// AllowsLabels implements coordinator.View.
-func (l *MemLog) AllowsLabels() bool { return !l.Upgrading }
-
-// AllowsBatches implements coordinator.View.
-func (l *MemLog) AllowsBatches(participants.Registration) bool { return true }
 
 // Participants implements coordinator.View.
 func (l *MemLog) Participants() []participants.Registration {

@@ -37,10 +37,6 @@ type View interface {
 	// Participant returns one registration. Participants returns all of them, sorted by name.
 	Participant(name string) (participants.Registration, bool)
 	Participants() []participants.Registration
-	// AllowsBatches reports whether every node that could lead next would look for a participant's batches.
-	AllowsBatches(r participants.Registration) bool
-	// AllowsLabels reports whether every node can read labels and appendable branches.
-	AllowsLabels() bool
 	// Cluster returns the replicated cluster-wide state, such as the epoch and the horizon. ClusterID returns
 	// the id by which participants know this cluster.
 	Cluster() txn.Cluster

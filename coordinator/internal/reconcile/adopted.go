@@ -13,15 +13,10 @@ import (
 
 // This file logs the branches that are found after a restore, so that drives deliver them like any others (R19).
 
-// adopt logs some commands, and starts the deliveries that they make due. During an upgrade it leaves out their branches,
-// and the orphan scan ends those directly.
+// adopt logs some commands, and starts the deliveries that they make due.
 func (j *Job) adopt(commands []txn.Adopt) error {
-	keepsBranches := j.allowsEvidence()
 	all := make([]txn.Command, len(commands))
 	for i, c := range commands {
-		if !keepsBranches {
-			c.Found = nil
-		}
 		all[i] = c
 	}
 	states, failed := j.term.ProposeAll(j.Ctx, all...)
@@ -42,18 +37,13 @@ func (j *Job) adopt(commands []txn.Adopt) error {
 			unfinished = append(unfinished, c.ID)
 		}
 	}
-	if !keepsBranches && len(commands) > 0 {
-		j.mu.Lock()
-		j.services.lastDecided = j.View.AppliedIndex()
-		j.mu.Unlock()
-	}
 	_ = j.term.Resume(unfinished...) // It fails only if the term has ended.
 	return failed
 }
 
 // addFound logs a branch that a participant has shown, and reports whether the log lacked it and can take it.
 func (j *Job) addFound(tx *txn.Transaction, found txn.FoundBranch) (added bool, err error) {
-	if !j.allowsEvidence() || !tx.Lacks(found) {
+	if j.state == nil || !tx.Lacks(found) {
 		return false, nil
 	}
 	return true, j.adopt([]txn.Adopt{{ID: tx.ID, Hold: true, Found: []txn.FoundBranch{found}}})

@@ -30,7 +30,6 @@ type oneRow struct {
 	row       txn.TxID
 	state     txn.Recovery
 	recordErr error
-	upgrading bool          // the log cannot take found branches yet
 	delay     time.Duration // of each query
 	// If set, the row is listed without its status, and this is called for each branch that is checked.
 	checked func(participants.Branch)
@@ -55,10 +54,6 @@ func (*oneRow) ForgottenRun(txn.Owner, string) *txn.Transaction { return nil }
 
 func (*oneRow) BeganSince(txn.Time) bool { return true }
 
-func (x *oneRow) AllowsEvidence() bool { return !x.upgrading }
-
-func (*oneRow) TryToAllowEvidence(context.Context) {}
-
 func (x *oneRow) DecidedWithoutBranches(txn.TxID) (page []*txn.Transaction, next txn.TxID) {
 	if tx, known := x.log.Transaction(x.row); known && tx.MayHaveMoreBranches() {
 		page = append(page, tx)
@@ -70,7 +65,7 @@ func (x *oneRow) Recovery() txn.Recovery {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	state := x.state
-	if x.log != nil && !x.upgrading {
+	if x.log != nil {
 		if tx, known := x.log.Transaction(x.row); known && tx.MayHaveMoreBranches() {
 			state.Scan.LastDecided = max(tx.Decided.Index, 1)
 		}
@@ -204,10 +199,8 @@ func TestScanTellsTheDriverThatABranchIsUndecided(t *testing.T) {
 }
 
 func TestAdoptedCommitReachesAParticipantThatCannotList(t *testing.T) {
-	for _, c := range []struct{ shared, upgrading bool }{{}, {shared: true}, {upgrading: true}} {
+	for _, shared := range []bool{false, true} {
 		runWithRow(t, func(r *ct.Rig, x *oneRow) {
-			shared := c.shared
-			x.upgrading = c.upgrading
 			x.prepareUnlisted(r, shared)
 			r.Restore(r.Save())
 			time.Sleep(time.Minute)

@@ -178,10 +178,6 @@ func (j *Job) makePass(due []*recovery.Database, read bool) error {
 	}
 	j.fenceAndList(databases)
 	pass := recovery.NewPass(j.View, j.View.ClusterID(), databases)
-	if read && !j.allowsEvidence() { // A restored node can usually raise the level at once.
-		j.state.TryToAllowEvidence(j.Ctx)
-	}
-	pass.DropsBranches = !j.allowsEvidence()
 	if err := j.readPass(pass); err != nil {
 		return err
 	}

@@ -50,7 +50,6 @@ type Term interface {
 // State is what the coordinator needs besides [leader.View] and the log to detect and repair a loss of its log.
 // Package node implements it.
 type State interface {
-	EvidenceLog
 	// Recovery returns the applied state. It must not block.
 	Recovery() txn.Recovery
 	// ForgottenRun returns a transaction for which [txn.Transaction.BlocksKey] is true, or nil.
@@ -59,14 +58,6 @@ type State interface {
 	BeganSince(txn.Time) bool
 	// Record logs a command in an epoch, and returns once it is applied. Its errors are those of a Log.
 	Record(ctx context.Context, epoch uint64, c txn.RecoveryCommand) error
-}
-
-// EvidenceLog is the part of a [State] that keeps what the participants have shown.
-type EvidenceLog interface {
-	// AllowsEvidence reports whether every node can read the branches of a txn.Adopt. It must not block.
-	AllowsEvidence() bool
-	// TryToAllowEvidence asks the nodes at once whether they can, instead of waiting for the next regular attempt.
-	TryToAllowEvidence(ctx context.Context)
 	// DecidedWithoutBranches returns a page of the transactions before a txid for which
 	// [txn.Transaction.MayHaveMoreBranches] is true, newest first. next is zero after the last page.
 	DecidedWithoutBranches(before txn.TxID) (page []*txn.Transaction, next txn.TxID)
@@ -177,5 +168,3 @@ func (j *Job) recoveryState() txn.Recovery {
 	}
 	return j.state.Recovery()
 }
-
-func (j *Job) allowsEvidence() bool { return j.state != nil && j.state.AllowsEvidence() }

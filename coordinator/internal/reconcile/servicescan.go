@@ -20,9 +20,7 @@ import (
 // without a list of branches after a restore (R19). One that can list its prepared branches answers for all at once. The
 // others are asked about each transaction, newest first, and only a page of those is in memory at a time.
 type serviceScan struct {
-	// guarded by Job.mu
-	progress    map[string]*serviceProgress
-	lastDecided uint64 // takes the place of txn.Scan.LastDecided during an upgrade
+	progress map[string]*serviceProgress // guarded by Job.mu
 }
 
 // serviceProgress is how far one participant has been asked.
@@ -55,7 +53,7 @@ func (j *Job) newServiceScan() serviceScan {
 // they have been. mu is held.
 func (j *Job) dueServices() (names []string, goal txn.Asked) {
 	scan := j.recoveryState().Scan
-	last := max(scan.LastDecided, j.services.lastDecided)
+	last := scan.LastDecided
 	if scan.Adopted > 0 || len(scan.Unfinished) > 0 { // An earlier release has left no index.
 		last = max(last, 1)
 	}
@@ -94,7 +92,7 @@ func (j *Job) scanServices() (more bool) {
 	}
 	j.mu.Unlock()
 	scan := j.recoveryState().Scan
-	if !slices.Equal(asked, scan.Asked) && j.allowsEvidence() {
+	if !slices.Equal(asked, scan.Asked) {
 		_ = j.state.Record(j.Ctx, j.Epoch, txn.RecordAsked{Asked: asked}) // After an error, the next run tries again.
 	}
 	return scan.Active(j.View.Cluster())

@@ -56,9 +56,6 @@ func Scanned(s txn.Scan, participant string, scope uint64) bool {
 // The caller repeats three steps until Next returns nothing: read the pages that Next asks for, pass them to Add,
 // and log the commands of Decide. Then it logs the Result.
 type Pass struct {
-	// DropsBranches means that the log cannot take the branches of a txn.Adopt yet, because a node has not been upgraded.
-	DropsBranches bool
-
 	log       Log
 	query     participants.MarkerQuery
 	databases []*Database // sorted by name
@@ -189,7 +186,7 @@ func (p *Pass) judge(id txn.TxID, e evidence) (_ txn.Adopt, ok bool) {
 	switch {
 	case tx == nil && cluster.Lost(id):
 		return c, retained && (committed || e.prepared)
-	case tx == nil, p.DropsBranches && tx.Decision() == txn.Abort && tx.Damage() == txn.ReceiptNone:
+	case tx == nil:
 		for _, d := range e.committedAt { // The log cannot take this commit, so its key cannot be blocked.
 			if d.aborted.Before(id) {
 				d.aborted = id
@@ -202,7 +199,7 @@ func (p *Pass) judge(id txn.TxID, e evidence) (_ txn.Adopt, ok bool) {
 		return c, false // The orphan scan or the transaction's drive ends its branches.
 	}
 	c.Hold = true
-	return c, !p.DropsBranches && tx.Lacks(c.Found...)
+	return c, tx.Lacks(c.Found...)
 }
 
 // mayDeliver reports whether a commit can be delivered without disturbing an old cluster that still runs. Only databases

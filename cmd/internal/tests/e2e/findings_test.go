@@ -117,17 +117,15 @@ func TestUpgradeWithAReadReplicaStopsNoPayment(t *testing.T) {
 	s := c.newShop(databases.PrimaryForTest(t, databases.Postgres, databases.Options{}))
 	standby := databases.ReplicaForTest(t, s.server, databases.Options{})
 	s.mustPut()
-	for i, n := range c.Nodes {
-		c.restart(n, current)
+	for _, n := range c.Nodes {
+		c.must(n.Stop())
+		n.Use(current)
+	}
+	c.must(c.StartEnded())
+	for _, n := range c.Nodes {
 		c.makeLeader(n)
 		awaitStatus(t, n.Endpoint, exitFailed, "shop is at risk: ")
 		s.mustPay()
-		if i > 0 {
-			continue
-		}
-		if r := s.put("--accept", "async-standby", "--endpoints", n.Endpoint); !strings.Contains(r.stderr, "requires level") {
-			t.Errorf("while old nodes remain, accepting a finding returned %+v", r)
-		}
 	}
 	if r := s.put(); r.exit == exitOK || !strings.Contains(r.stderr, `"async-standby"`) {
 		t.Errorf("a new registration returned %+v", r)

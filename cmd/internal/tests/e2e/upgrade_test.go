@@ -182,7 +182,7 @@ func TestHistoryOfAReleaseIsKept(t *testing.T) {
 
 func TestNodeRefusesPeersBeforeTheBaseline(t *testing.T) {
 	t.Parallel()
-	old, current := buildRelease(t, "0.5.0"), build(t, "")
+	old, current := buildRelease(t, "0.6.0"), build(t, "")
 	c := startClusterFrom(t, old, localcluster.Config{Binary: old})
 	ctx, cancel := context.WithTimeout(t.Context(), 10*hangTimeout)
 	defer cancel()
@@ -193,7 +193,7 @@ func TestNodeRefusesPeersBeforeTheBaseline(t *testing.T) {
 		c.must(n.Stop())
 		n.Use(current)
 		c.must(n.Start())
-		refusal := regexp.MustCompile(`node n3 runs a release before 0\.6\.0.*stop all nodes`)
+		refusal := regexp.MustCompile(`node n3 runs a release before 0\.7\.0.*stop all nodes`)
 		c.await(n.Name()+" to refuse n3", func(context.Context) bool { return refusal.MatchString(c.log(n.Process)) })
 		majority, err := client.New(client.Config{Endpoints: c.Endpoints()[1-i : 3-i]})
 		c.must(err)

@@ -18,11 +18,11 @@ import (
 const (
 	// workVariable names the directory with the images and logs. It is set only inside the namespaces.
 	workVariable = "KUBERNETES_TEST_DIR"
-	oldVersion   = "0.6.0" // the oldest release that can be upgraded under load
+	oldVersion   = "0.7.0" // the oldest release that can be upgraded under load
 	oldImage     = "decree:" + oldVersion
 	newImage     = "decree:new"
 
-	stopAllVersion = "0.5.0" // the newest release whose nodes must all stop for an upgrade
+	stopAllVersion = "0.6.0" // the newest release whose nodes must all stop for an upgrade
 )
 
 func TestKubernetes(t *testing.T) {

@@ -21,7 +21,7 @@ func testStopAll(t *testing.T, w *world) {
 	l.during("upgrade from "+stopAllVersion, func() {
 		stopWatching := term.watchMajority()
 		term.mustFail(strings.TrimSpace(manual("helm upgrade"))+" --timeout 10s", "UPGRADE FAILED")
-		term.retry("kubectl logs decree-2 | grep 'runs a release before 0.6.0'")
+		term.retry("kubectl logs decree-2 | grep 'runs a release before 0.7.0'")
 		term.awaitRollout("waiting: decree-2: not ready")
 		l.awaitCommits()
 		stopWatching()
