@@ -19,7 +19,7 @@ func (id oldPeerError) Error() string {
 
 func (oldPeerError) Unwrap() error { return ErrTooOld }
 
-// refuseOldPeer returns the error for a response from a node that is too old. A request does not have its sender's
+// refuseOldPeer returns the error for a response from a node that is too old. An old request lacks its sender's
 // level, so this is also how a node learns to refuse that process's own connections. watchProcesses dials every
 // member as soon as Raft starts. Until then this node may follow an old leader, which is safe because it reads every level.
 func (n *Node) refuseOldPeer(p Peer, a infoResponse) error {
@@ -44,6 +44,18 @@ func (n *Node) checkAdmittingLeader(peer *hello) error {
 		return oldPeerError(peer.From)
 	}
 	return nil
+}
+
+// checkLeaderBeforePromotion refuses an old leader that checkAdmittingLeader cannot recognize, because the requests of
+// 0.6.0 and 0.7.0 look alike. A leader gives a new node a vote once a response shows that it has caught up. Before the
+// node sends such a response, it therefore dials the leader to learn its level. members are those of the response.
+func (n *Node) checkLeaderBeforePromotion(peer *hello, members []Member) error {
+	leader, known := find(members, func(m Member) bool { return m.ID == peer.From })
+	if len(peer.Terms) == 0 || peer.Level >= n.cfg.MinLevel || !known || votesIn(members, n.cfg.ID) {
+		return nil
+	}
+	_, err := n.askMember(n.ctx, leader.Peer)
+	return err
 }
 
 // AtLowestLevel asks every member for its [Config.Level] and calls do with the lowest. It must be called on

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -131,4 +132,27 @@ func TestAnOldLeaderCannotMakeANewNodeAVoter(t *testing.T) {
 		}
 		checkTooOld(t, c.Node("n1").Ask(t.Context(), peer("n4")), "n1")
 	})
+}
+
+// The requests of 0.6.0 and of 0.7.0 both lack the level, and only the second may give a new node a vote.
+func TestALeaderThatOmitsItsLevelPromotesANodeOnlyIfItIsNewEnough(t *testing.T) {
+	for name, level := range map[string]uint32{"too old": 1, "new enough": 2} {
+		t.Run(name, func(t *testing.T) {
+			levels := map[string]uint32{"n1": level, "n2": level, "n3": level, "n4": 2}
+			inMemory(t, func(cfg *cluster.Config) {
+				atLevels(levels)(cfg)
+				cfg.Network = hidingNetwork{cfg.Network, "level"}
+			}, func(t *testing.T, c *clustertest.Cluster, _ *journals) {
+				startWaiting(t, c, "n4")
+				err := c.Node("n1").AddNode(within(t, time.Minute), peer("n4"))
+				votes := slices.ContainsFunc(c.Node("n1").Status().Members, func(m cluster.Member) bool { return m.ID == "n4" && m.Voter })
+				if want := level == levels["n4"]; votes != want || (err == nil) != want {
+					t.Errorf("AddNode returned %v, and n4 has a vote: %t", err, votes)
+				}
+				if level < levels["n4"] {
+					checkTooOld(t, c.Node("n1").Ask(t.Context(), peer("n4")), "n1")
+				}
+			})
+		})
+	}
 }

@@ -163,6 +163,9 @@ func (n *Node) answerInfoRequest(conn *muxConn) (next protocol) {
 	}
 	a := n.describe(q)
 	a.Added = added
+	if refusal == nil && q.Hello != nil && next == protocolNone {
+		refusal = n.checkLeaderBeforePromotion(q.Hello, a.Members)
+	}
 	if refusal != nil {
 		next, a.Error = protocolNone, refusal.Error()
 	}
