@@ -70,7 +70,7 @@ const (
 	levelRecovery Level = 24
 	// levelRehearsal adds txn.Scan.Shared and txn.DismissOldCluster.
 	levelRehearsal Level = 25
-	// levelUnfinished adds txn.Scan.Unfinished and txn.RecordUnfinished.
+	// levelUnfinished adds txn.RecordUnfinished, and its txids in snapshots.
 	levelUnfinished Level = 26
 	// levelLocations adds the record of a vote, which says where an XA branch has prepared, and txn.Unconfirmed.
 	// Nodes at this level read XA registrations with "markers".

@@ -114,9 +114,6 @@ func (s *state) recoveryProto() *fsmpb.Recovery {
 	if len(r.Scan.Asked) > 0 {
 		pb.Asked = askedToProto(r.Scan.Asked)
 	}
-	for _, id := range r.Scan.Unfinished {
-		pb.Unfinished = append(pb.Unfinished, id[:])
-	}
 	for _, u := range r.Unchecked {
 		pb.Unchecked = append(pb.Unchecked, &fsmpb.Unchecked{Participant: u.Participant, Since: int64(u.Since)})
 	}
@@ -145,7 +142,8 @@ func (s *state) restoreRecovery(pb *fsmpb.Recovery) error {
 	r.Scan.LastDecided, r.Scan.Asked, r.Scan.Halt, err = pb.LastDecided, asked.Asked, halt, cmp.Or(err, badAsked, badHalt, known(pb.Asked))
 	for _, raw := range pb.Unfinished {
 		id, invalid := idFromProto(raw)
-		r.Scan.Unfinished, err = append(r.Scan.Unfinished, id), cmp.Or(err, invalid)
+		err = cmp.Or(err, invalid)
+		_, r = txn.RecordUnfinished{ID: id}.Apply(s.cluster, r)
 	}
 	for _, u := range pb.Unchecked {
 		r.Unchecked = append(r.Unchecked, txn.Unchecked{Participant: u.Participant, Since: txn.Time(u.Since)})

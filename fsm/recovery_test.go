@@ -3,7 +3,6 @@ package fsm
 import (
 	"errors"
 	"reflect"
-	"slices"
 	"testing"
 	"time"
 
@@ -87,16 +86,23 @@ func TestScanDoesNotCoverABranchThatIsPreparedLast(t *testing.T) {
 	}
 }
 
-func TestUnfinishedCommitsAreLimitedAndSurviveASecondRestore(t *testing.T) {
+// Release 0.6.0 listed the commits that services had to be asked about, in its log and in its snapshots.
+func TestUnfinishedCommitsOfAnOldReleaseKeepTheScanDue(t *testing.T) {
 	j, _ := reopened(t)
-	c, r := j.m.Cluster(), j.m.Recovery()
-	r.Scan.Unfinished = make([]txn.TxID, txn.MaxUnfinished)
-	for range 2 {
-		_, r = txn.RecordUnfinished{ID: someID}.Apply(c, r)
+	pb := j.m.state.recoveryProto()
+	pb.Unfinished = [][]byte{someID[:]}
+	fromSnapshot := newState()
+	if err := fromSnapshot.restoreRecovery(pb); err != nil || j.m.Recovery().Scan.LastDecided != 0 {
+		t.Fatalf("the scan begins as %+v, and the snapshot has the error %v", j.m.Recovery().Scan, err)
 	}
-	ids := r.Reopen(c, c.Restored).Scan.Unfinished
-	if i := slices.Index(ids, someID); len(ids) != txn.MaxUnfinished || i != len(ids)-1 {
-		t.Errorf("the txid is at %d of %d", i, len(ids))
+	j.must(txn.RecordUnfinished{ID: someID})
+	c := j.m.Cluster()
+	for source, r := range map[string]txn.Recovery{
+		"a snapshot": fromSnapshot.recovery, "the log": j.m.Recovery(), "a second restore": j.m.Recovery().Reopen(c, c.Restored),
+	} {
+		if r.Scan.LastDecided != 1 {
+			t.Errorf("after %s, the scan is %+v", source, r.Scan)
+		}
 	}
 }
 

@@ -62,9 +62,8 @@ type Scan struct {
 	// Shared means that the old cluster may still be using the participants, as it does during a rehearsal. The scan
 	// then fences only the databases that new transactions use. See DismissOldCluster.
 	Shared bool
-	// Unfinished is kept only for a leader of release 0.6.0, which asks services about no other commits.
-	Unfinished []TxID
 	// LastDecided is the index of the last entry that has decided a lost transaction without knowing its branches.
+	// It is 1 if release 0.6.0 has recorded such a transaction, because that release kept no index.
 	LastDecided uint64
 	Asked       []Asked // sorted by participant
 	// Halt is the entry that has halted the cluster, from then until the halt is dismissed or the cluster is restored a
@@ -78,9 +77,6 @@ type Asked struct {
 	Index       uint64 // it has answered for the decisions up to this entry
 	Revision    uint64 // the highest of all registrations then, because a new participant adds to the possible branch numbers
 }
-
-// MaxUnfinished limits Scan.Unfinished. The oldest entries are dropped.
-const MaxUnfinished = 10_000
 
 // Table is the result of the scan for one participant's marker table.
 type Table struct {
@@ -159,7 +155,7 @@ func (r Recovery) Reopen(before Cluster, restored Restored) Recovery {
 	return Recovery{
 		Checked: restored.Epoch, BackupsDismissed: r.BackupsDismissed,
 		LostSince: r.LostSince, LostUntil: r.LostUntil,
-		Scan: Scan{Required: true, Shared: true, Adopted: r.Scan.Adopted, Unfinished: r.Scan.Unfinished, LastDecided: r.Scan.LastDecided},
+		Scan: Scan{Required: true, Shared: true, Adopted: r.Scan.Adopted, LastDecided: r.Scan.LastDecided},
 	}
 }
 
@@ -237,14 +233,13 @@ func (cmd RecordScan) Apply(c Cluster, r Recovery) (Cluster, Recovery) {
 	return c, r
 }
 
-// RecordUnfinished adds a txid to Scan.Unfinished.
+// RecordUnfinished is found only in the logs of release 0.6.0. It names a commit that the services must be asked about.
+// The scan finds those in the history now, so it only has to know that there is one.
 type RecordUnfinished struct{ ID TxID }
 
 // Apply implements [RecoveryCommand].
-func (cmd RecordUnfinished) Apply(c Cluster, r Recovery) (Cluster, Recovery) {
-	if ids := r.Scan.Unfinished; !slices.Contains(ids, cmd.ID) {
-		r.Scan.Unfinished = slices.Concat(ids[max(0, len(ids)+1-MaxUnfinished):], []TxID{cmd.ID})
-	}
+func (RecordUnfinished) Apply(c Cluster, r Recovery) (Cluster, Recovery) {
+	r.Scan.LastDecided = max(r.Scan.LastDecided, 1)
 	return c, r
 }
 

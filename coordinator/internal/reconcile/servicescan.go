@@ -54,7 +54,7 @@ func (j *Job) newServiceScan() serviceScan {
 func (j *Job) dueServices() (names []string, goal txn.Asked) {
 	scan := j.recoveryState().Scan
 	last := scan.LastDecided
-	if scan.Adopted > 0 || len(scan.Unfinished) > 0 { // An earlier release has left no index.
+	if scan.Adopted > 0 { // An earlier release has left no index.
 		last = max(last, 1)
 	}
 	if last == 0 || j.Halted || !scan.Active(j.View.Cluster()) {
