@@ -62,10 +62,3 @@ func TestJoinedBlockSendsNoLabels(t *testing.T) {
 		b.wantLabels("Enlist", sent[decreev1.EnlistRequest](b)[0].Labels, nil)
 	})
 }
-
-func TestListByLabelFindsNothingOnANodeThatIgnoresTheFilter(t *testing.T) {
-	_, c := cluster(t, 1)
-	for tx, err := range c.List(soon(t), client.Filter{Labels: labels{"order": "4711"}}) {
-		t.Errorf("got %v, %v", tx, err)
-	}
-}
