@@ -1,4 +1,4 @@
-import { randomUUID } from "node:crypto";
+import { randomUUID, randomUUIDv7 } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Busy, busyCause } from "./busy.js";
 import { backoffMs, type Call, type Transport } from "./connection.js";
@@ -169,7 +169,7 @@ export class Protocol {
     const { key, timeoutMs, databases, branchOptions, labels } = this.settings;
     return {
       key,
-      txid: key === undefined ? uuidv7() : undefined,
+      txid: key === undefined ? randomUUIDv7() : undefined,
       // Unlike randomBytes, randomUUID draws from a buffer. Together, these have more than 200 random bits.
       secret: (randomUUID() + randomUUID()).replaceAll("-", ""),
       timeout: `${timeoutMs / 1000}s`,
@@ -211,10 +211,4 @@ export class Protocol {
     this.#pendingBegin = undefined;
     return new AbortedError(this.txid, { code: "refused", detail: error.message, retry: true });
   }
-}
-
-/** A version 7 UUID is a version 4 UUID whose first 48 bits are the Unix time in milliseconds. */
-function uuidv7(): string {
-  const time = Date.now().toString(16).padStart(12, "0");
-  return `${time.slice(0, 8)}-${time.slice(8)}-7${randomUUID().slice(15)}`;
 }

@@ -3,7 +3,7 @@
 import json
 import os
 import re
-import time
+import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from decimal import Decimal
@@ -76,9 +76,7 @@ def identify(key: str | None) -> JSON:
         raise ValueError("the idempotency key is empty; pass None to run without one")
     if key is not None:
         return {"key": key}
-    millis, bits = f"{time.time_ns() // 1_000_000:012x}", os.urandom(10).hex()
-    variant = "89ab"[int(bits[18], 16) % 4]
-    return {"txid": f"{millis[:8]}-{millis[8:]}-7{bits[:3]}-{variant}{bits[3:6]}-{bits[6:18]}"}
+    return {"txid": str(uuid.uuid7())}
 
 
 @dataclass(frozen=True)
