@@ -4600,7 +4600,7 @@ type Recovery struct {
 	Reconciled       bool                   `protobuf:"varint,14,opt,name=reconciled,proto3" json:"reconciled,omitempty"`
 	Shared           bool                   `protobuf:"varint,15,opt,name=shared,proto3" json:"shared,omitempty"`                                          // from version 25
 	Blocking         bool                   `protobuf:"varint,16,opt,name=blocking,proto3" json:"blocking,omitempty"`                                      // from version 26; no longer written or read
-	Unfinished       [][]byte               `protobuf:"bytes,17,rep,name=unfinished,proto3" json:"unfinished,omitempty"`                                   // from version 26
+	Unfinished       [][]byte               `protobuf:"bytes,17,rep,name=unfinished,proto3" json:"unfinished,omitempty"`                                   // from version 26; no longer written
 	UnreadDismissed  int64                  `protobuf:"varint,18,opt,name=unread_dismissed,json=unreadDismissed,proto3" json:"unread_dismissed,omitempty"` // from version 30
 	LastDecided      uint64                 `protobuf:"varint,30,opt,name=last_decided,json=lastDecided,proto3" json:"last_decided,omitempty"`             // this and the next two from version 30
 	Asked            *RecordAsked           `protobuf:"bytes,31,opt,name=asked,proto3" json:"asked,omitempty"`
