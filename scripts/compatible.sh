@@ -14,7 +14,9 @@ stable=(
 stable_in_participants='^- (\(\*?)?(Participant|Branch|Vote)\b'
 
 # The breaks that CHANGELOG.md lists since that release, as extended regular expressions of whole lines.
-accepted=()
+accepted=(
+  'transport/api/decree/v1 - (\(\*RecoverBranchesResponse\)\.Get|RecoverBranchesResponse\.)TakesLocations: removed'
+)
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

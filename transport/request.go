@@ -37,7 +37,7 @@ func newTxID(g group.Group) (txn.TxID, error) {
 	}
 }
 
-// noTxID is the placeholder txid that the libraries of 0.6.0 send with a key.
+// noTxID is a placeholder txid beside a key. No library sends it, but the API reference of 0.7.0 tells gRPC clients to.
 const noTxID = "-"
 
 // parseKey validates a request's key, which cannot be combined with a txid.

@@ -70,7 +70,7 @@ func TestXABranchThroughAFollower(t *testing.T) {
 	must(err)
 	for want, named := range []string{"another", cluster} {
 		work, err := branches.RecoverBranches(x.ctx(), &decreev1.RecoverBranchesRequest{Participant: "jms", Cluster: named, Messages: true})
-		if err != nil || work.GetCluster() != cluster || len(work.GetCommit()) != want || !work.GetTakesLocations() {
+		if err != nil || work.GetCluster() != cluster || len(work.GetCommit()) != want {
 			t.Errorf("a scan for the cluster %s returned %v, %v", named, work, err)
 		}
 	}

@@ -1250,7 +1250,7 @@ type BeginRequest struct {
 	// enlisting. The default is 1m and the maximum is 24h.
 	Timeout *durationpb.Duration `protobuf:"bytes,2,opt,name=timeout,proto3" json:"timeout,omitempty"`
 	// An idempotency key, used instead of a txid: 1 to 255 printable ASCII characters. Over
-	// HTTP, the Idempotency-Key header works too. Over gRPC, set txid to "-", as for Submit.
+	// HTTP, the Idempotency-Key header works too.
 	//
 	// If a transaction with this key has committed or has damage, Begin returns its result
 	// and opens nothing. While another attempt is undecided, Begin fails with

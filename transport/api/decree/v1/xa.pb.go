@@ -120,8 +120,6 @@ type RecoverBranchesResponse struct {
 	// those that it has listed.
 	Commit   []string `protobuf:"bytes,2,rep,name=commit,proto3" json:"commit,omitempty"`
 	Rollback []string `protobuf:"bytes,3,rep,name=rollback,proto3" json:"rollback,omitempty"`
-	// Always true. The libraries of 0.6.0 send BranchVote.locations and BranchEnding.searched only if it is.
-	TakesLocations bool `protobuf:"varint,4,opt,name=takes_locations,json=takesLocations,proto3" json:"takes_locations,omitempty"`
 	// True if the participant is registered with "markers: create".
 	CreateMarkers bool `protobuf:"varint,5,opt,name=create_markers,json=createMarkers,proto3" json:"create_markers,omitempty"`
 	// The caller may delete the marker rows of txids that are older than this, if it is set.
@@ -184,13 +182,6 @@ func (x *RecoverBranchesResponse) GetRollback() []string {
 		return x.Rollback
 	}
 	return nil
-}
-
-func (x *RecoverBranchesResponse) GetTakesLocations() bool {
-	if x != nil {
-		return x.TakesLocations
-	}
-	return false
 }
 
 func (x *RecoverBranchesResponse) GetCreateMarkers() bool {
@@ -482,16 +473,15 @@ const file_decree_v1_xa_proto_rawDesc = "" +
 	"\bmessages\x18\x03 \x01(\bR\bmessages\x12\x1a\n" +
 	"\bprepared\x18\x04 \x03(\tR\bprepared\x12\x18\n" +
 	"\arunning\x18\x05 \x03(\tR\arunning\x12\x14\n" +
-	"\x05error\x18\x06 \x01(\tR\x05error\"\xae\x02\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\"\x9c\x02\n" +
 	"\x17RecoverBranchesResponse\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x16\n" +
 	"\x06commit\x18\x02 \x03(\tR\x06commit\x12\x1a\n" +
-	"\brollback\x18\x03 \x03(\tR\brollback\x12'\n" +
-	"\x0ftakes_locations\x18\x04 \x01(\bR\x0etakesLocations\x12%\n" +
+	"\brollback\x18\x03 \x03(\tR\brollback\x12%\n" +
 	"\x0ecreate_markers\x18\x05 \x01(\bR\rcreateMarkers\x124\n" +
 	"\ahorizon\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\ahorizon\x12'\n" +
 	"\x0frequire_markers\x18\a \x01(\bR\x0erequireMarkers\x12\x16\n" +
-	"\x06accept\x18\b \x03(\tR\x06accept\"\x8d\x01\n" +
+	"\x06accept\x18\b \x03(\tR\x06acceptJ\x04\b\x04\x10\x05R\x0ftakes_locations\"\x8d\x01\n" +
 	"\x1aAcknowledgeBranchesRequest\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x123\n" +
