@@ -12,6 +12,7 @@ import (
 	"time"
 	"weak"
 
+	"github.com/hashicorp/raft"
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/coordinator"
@@ -130,7 +131,7 @@ func TestWriterOmitsThePayloadsThatAnEntryDrops(t *testing.T) {
 		"a decision before it":       {[]fsm.Command{commit(small), small}, []int{10}},
 		"a decision that is cut off": {[]fsm.Command{small, large, commit(small)}, []int{10}},
 	} {
-		w := newWriter(nil, fsm.New(fsm.Options{}))
+		w := newWriter(nil, machineAt(t, fsm.Baseline))
 		w.close()
 		w.closed = false // run has returned, so only the test reads the queue
 		for _, c := range tc.commands {
@@ -148,6 +149,18 @@ func TestWriterOmitsThePayloadsThatAnEntryDrops(t *testing.T) {
 			t.Errorf("%s: the entry has payloads of %v bytes, want %v", name, got, tc.want)
 		}
 	}
+}
+
+func machineAt(t *testing.T, level fsm.Level) *fsm.Machine {
+	m := fsm.New(fsm.Options{})
+	for i, c := range []fsm.Command{fsm.Lead{Node: "n1", Cluster: "c"}, fsm.RaiseLevel{Level: level}} {
+		data, err := fsm.Encode(fsm.Entry{Header: txn.Header{Epoch: 1, Time: 1}, Commands: []fsm.Command{c}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		m.Apply(&raft.Log{Index: uint64(i + 1), Term: 1, Data: data})
+	}
+	return m
 }
 
 // The batch's commit is rejected because a member is unknown, which leaves the other staged without its payloads.
