@@ -20,6 +20,7 @@ const (
 	// doubles so that a long wait does not keep a core busy.
 	firstPause = time.Millisecond
 	maxPause   = 16 * time.Millisecond
+	maxRest    = 200 * time.Millisecond
 )
 
 // TB is the part of testing.TB that this package uses.
@@ -47,7 +48,16 @@ func NoError(t TB, description string, check func() error) {
 	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
 	var last error
-	if Wait(ctx, description, func() (bool, error) { last = check(); return last == nil, nil }) != nil {
+	attempt := func() (bool, error) {
+		began := time.Now()
+		last = check()
+		if last != nil {
+			// Many checks start a program. Without this rest, each would keep a core busy and slow down what it waits for.
+			time.Sleep(min(2*time.Since(began), maxRest))
+		}
+		return last == nil, nil
+	}
+	if Wait(ctx, description, attempt) != nil {
 		t.Fatalf("timed out after %v waiting for %s: %v", Timeout, description, last)
 	}
 }

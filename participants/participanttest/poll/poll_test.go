@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"testing"
 	"testing/synctest"
+	"time"
 )
 
 type recorder struct{ failure string }
@@ -44,4 +45,19 @@ func TestWaitStopsAtAnErrorOrWhenTheContextEnds(t *testing.T) {
 	if err := Wait(ctx, "x", func() (bool, error) { return false, nil }); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v, want context.Canceled", err)
 	}
+}
+
+func TestAnExpensiveCheckTakesAtMostAThirdOfTheTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const cost, failures = 50 * time.Millisecond, 10
+		began, calls := time.Now(), 0
+		Until(t, "the last call", func() bool {
+			time.Sleep(cost)
+			calls++
+			return calls > failures
+		})
+		if took := time.Since(began); took < 3*failures*cost {
+			t.Errorf("%d failed checks of %v took only %v", failures, cost, took)
+		}
+	})
 }
