@@ -8,11 +8,13 @@ import (
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // All nodes move to new addresses, two of them to addresses that other members had. They find each other from
 // the peer list alone and keep their data. A wiped node is still rejected (R15).
 func TestNodesFindEachOtherAtNewAddresses(t *testing.T) {
+	tier.From(t, tier.Verify)
 	inVirtualTime(t, func(t *testing.T) {
 		js := new(journals)
 		hosts := map[string]string{"n1": "n1", "n2": "n2", "n3": "n3", "n4": "n4"}

@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // autoAdmit gives the later nodes five peers, as in a StatefulSet that has grown.
@@ -215,6 +216,7 @@ func TestAReplacedNodeCanMoveToANewAddress(t *testing.T) {
 }
 
 func TestAClusterGrowsAgainWithRetainedVolumes(t *testing.T) {
+	tier.From(t, tier.CI)
 	inVirtualTime(t, func(t *testing.T) {
 		js := new(journals)
 		var dir string

@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestInitialMembersBootstrapOneCluster(t *testing.T) {
@@ -162,6 +163,7 @@ func TestLateFounderRejectsWipedPeer(t *testing.T) {
 
 // A wiped node does not start or vote, regardless of which peers are up. The other two nodes keep working.
 func TestWipedNodeNeverVotes(t *testing.T) {
+	tier.From(t, tier.Verify)
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
 		c.Apply([]byte("a"))
@@ -204,6 +206,7 @@ func TestWipedNodeWaitsWhilePeersAreDown(t *testing.T) {
 
 // Two wiped nodes would be a majority, but the third remembers their old disks, so neither starts.
 func TestTwoWipedNodesDoNotBootstrap(t *testing.T) {
+	tier.From(t, tier.CI)
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
 		c.Apply([]byte("a"))

@@ -15,6 +15,7 @@ import (
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // largeEntry returns an entry of the given size.
@@ -35,6 +36,7 @@ func frequentSnapshotsIn(t *testing.T, dir string) (*clustertest.Cluster, *journ
 // The leader is cut off halfway through sending a snapshot. The follower still votes, receives a snapshot
 // from the new leader, and deletes the partial one.
 func TestFollowerRecoversFromInterruptedSnapshot(t *testing.T) {
+	tier.From(t, tier.CI)
 	inVirtualTime(t, func(t *testing.T) {
 		dir := t.TempDir()
 		c, js := frequentSnapshotsIn(t, dir)
@@ -78,6 +80,7 @@ func TestFollowerRecoversFromInterruptedSnapshot(t *testing.T) {
 // The link is close to the slowest supported speed. The follower needs a backlog that takes several batches,
 // including an entry that takes longer than RPCTimeout, or else a snapshot.
 func TestFollowerCatchesUpOverSlowLink(t *testing.T) {
+	tier.From(t, tier.Verify)
 	const bandwidth = 60 << 10 // 0.5 Mbit/s
 	for name, prepare := range map[string]func(*testing.T) (*clustertest.Cluster, *journals){
 		"entries": threeNodes, "snapshot": frequentSnapshots,
@@ -115,6 +118,7 @@ func TestFollowerCatchesUpOverSlowLink(t *testing.T) {
 // The follower is down long enough for Raft's backoff to reach ten seconds. After its restart it must receive
 // its entries or a snapshot immediately.
 func TestRestartedFollowerCatchesUpWithoutBackoff(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, prepare := range map[string]func(*testing.T) (*clustertest.Cluster, *journals){
 		"entries": threeNodes, "snapshot": frequentSnapshots,
 	} {

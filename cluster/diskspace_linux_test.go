@@ -15,6 +15,7 @@ import (
 	"github.com/decree-tx/decree/cluster/internal/storage"
 	"github.com/decree-tx/decree/cluster/internal/storage/storagetest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A spare segment is larger than a small reserve, so it must not be created if it would not leave the
@@ -36,7 +37,10 @@ func TestReservingLeavesTheHeadroom(t *testing.T) {
 
 // A node exits when a write finds the disk full. Once space is freed, it restarts with every entry that it
 // acknowledged (R10).
-func TestFullDiskStopsNodeWithoutLosingEntries(t *testing.T) { onBothLogStores(t, fullDiskStopsNode) }
+func TestFullDiskStopsNodeWithoutLosingEntries(t *testing.T) {
+	tier.From(t, tier.CI)
+	onBothLogStores(t, fullDiskStopsNode)
+}
 
 func fullDiskStopsNode(t *testing.T, log LogStore) {
 	// The WAL needs space for a whole segment.

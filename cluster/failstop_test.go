@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // noopFSM is a state machine that ignores its commands.
@@ -202,7 +204,10 @@ func TestOpenReportsFailedFirstWrite(t *testing.T) {
 
 // The process dies before, during or after Raft's bootstrap, with the founders already on disk. The next
 // start completes the bootstrap with the same founders.
-func TestBootstrapResumesAfterCrash(t *testing.T) { onBothLogStores(t, crashDuringBootstrap) }
+func TestBootstrapResumesAfterCrash(t *testing.T) {
+	tier.From(t, tier.CI)
+	onBothLogStores(t, crashDuringBootstrap)
+}
 
 func crashDuringBootstrap(t *testing.T, log LogStore) {
 	for name, crash := range map[string]func(*testing.T, *disk){

@@ -16,6 +16,7 @@ import (
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // singleNodeConfig configures a single node on TCP.
@@ -61,6 +62,7 @@ func TestConfigReportsEveryError(t *testing.T) {
 }
 
 func TestRestartKeepsState(t *testing.T) {
+	tier.From(t, tier.CI)
 	dir := t.TempDir()
 	for i := range 3 {
 		cfg := singleNodeConfig(t, "n1", dir)
@@ -100,6 +102,7 @@ func TestOpenRejectsAnotherNodesDirectory(t *testing.T) {
 }
 
 func TestOpenRejectsDirectoryInUse(t *testing.T) {
+	tier.From(t, tier.CI)
 	dir := t.TempDir()
 	if _, err := open(t, singleNodeConfig(t, "n1", dir)); err != nil {
 		t.Fatal(err)
@@ -132,6 +135,7 @@ func TestOpenRejectsUndialableAddress(t *testing.T) {
 
 // A corrupt file is reported and left unchanged.
 func TestOpenRejectsCorruptDirectory(t *testing.T) {
+	tier.From(t, tier.Verify)
 	for name, corrupt := range map[string]func(dir string) error{
 		"node.json is truncated": func(dir string) error { return os.Truncate(filepath.Join(dir, "node.json"), 20) },
 		"node.json has a newer version": func(dir string) error {

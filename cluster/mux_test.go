@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestMalformedConnectionsAreClosed(t *testing.T) {
@@ -112,6 +113,7 @@ func TestOpenRejectsChangedAdvertiseAddress(t *testing.T) {
 
 // This test uses TCP and real time.
 func TestCloseLeavesNothingRunning(t *testing.T) {
+	tier.From(t, tier.CI)
 	before := runtime.NumGoroutine()
 	for range 3 {
 		n, err := cluster.Open(within(t, time.Minute), singleNodeConfig(t, "n1", t.TempDir()))

@@ -16,6 +16,7 @@ import (
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cluster/clustertest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // hidingNetwork renames a field in the requests that a node sends, so that its peers ignore the field.
@@ -54,6 +55,7 @@ func checkTooOld(t *testing.T, err error, id string) {
 }
 
 func TestOldPeersAreRefusedUntilAllNodesAreUpgraded(t *testing.T) {
+	tier.From(t, tier.CI)
 	levels := map[string]uint32{}
 	inMemory(t, atLevels(levels), func(t *testing.T, c *clustertest.Cluster, js *journals) {
 		upgrade := func(id string) {
@@ -125,6 +127,7 @@ func TestAPeerWithoutAHandshakeIsRefused(t *testing.T) {
 }
 
 func TestAnOldLeaderCannotMakeANewNodeAVoter(t *testing.T) {
+	tier.From(t, tier.CI)
 	inMemory(t, func(cfg *cluster.Config) { cfg.Network = hidingNetwork{cfg.Network, "applied"} }, func(t *testing.T, c *clustertest.Cluster, js *journals) {
 		startWaiting(t, c, "n4")
 		if err := c.Node("n1").AddNode(within(t, time.Minute), peer("n4")); err == nil || js.of("n4").has("first") {
@@ -136,6 +139,7 @@ func TestAnOldLeaderCannotMakeANewNodeAVoter(t *testing.T) {
 
 // The requests of 0.6.0 and of 0.7.0 both lack the level, and only the second may give a new node a vote.
 func TestALeaderThatOmitsItsLevelPromotesANodeOnlyIfItIsNewEnough(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, level := range map[string]uint32{"too old": 1, "new enough": 2} {
 		t.Run(name, func(t *testing.T) {
 			levels := map[string]uint32{"n1": level, "n2": level, "n3": level, "n4": 2}

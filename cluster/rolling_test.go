@@ -10,11 +10,13 @@ import (
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // The nodes migrate to the WAL one at a time while entries are committed. A cluster with mixed log stores
 // loses nothing, whichever node is the leader (R10).
 func TestRollingMigrationToWAL(t *testing.T) {
+	tier.From(t, tier.Verify)
 	synctest.Test(t, func(t *testing.T) {
 		var js journals
 		moved := map[string]bool{}
@@ -64,6 +66,7 @@ func distinct(entries []string) []string {
 // After a follower installs a snapshot, its log has a gap. It must keep appending, and must be able to
 // restart (R10).
 func TestFollowerAppendsAfterInstalledSnapshot(t *testing.T) {
+	tier.From(t, tier.Verify)
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		c := clustertest.New(t, clustertest.Options{LogStore: logStore, FSM: js.make, Configure: func(cfg *cluster.Config) {

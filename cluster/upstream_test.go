@@ -331,6 +331,7 @@ func TestFollowerAcceptsEntriesDirectlyAfterSnapshot(t *testing.T) {
 // Upstream #612: when some appends fail on a follower under load, the rest of the log must still
 // reach it (R10). It runs in real time, because a node that has the defect never shuts down.
 func TestFollowerSurvivesAFailedAppend(t *testing.T) {
+	tier.From(t, tier.Verify)
 	for range tier.Size(3, 3, 5) {
 		catchUpAfterFailedAppends(t)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests check that the term's counters stay within their limits and return to zero, and that nothing is
@@ -301,6 +302,7 @@ func TestQueuedPrepareWaitsForStagingIfParticipantCannotRecover(t *testing.T) {
 
 // While the log is stalled, the commands left behind by canceled callers are bounded (R14).
 func TestCommandsOfCanceledCallersAreBounded(t *testing.T) {
+	tier.From(t, tier.CI)
 	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
 		r.Log.Latency = time.Hour
 		canceled, cancel := context.WithCancel(context.Background())

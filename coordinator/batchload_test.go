@@ -9,6 +9,7 @@ import (
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // batchedRow is a database with one row, which stays locked until a commit or abort. It rejects every tenth txid.
@@ -81,6 +82,7 @@ func (r *batchedRow) Abort(ctx context.Context, b participants.Branch) error { r
 
 // Clients that do not wait for each other must not push the queue back to the rate without batches.
 func TestBatchesKeepUpWithFixedArrivalRates(t *testing.T) {
+	tier.From(t, tier.Verify)
 	const seconds = 8
 	for _, timeout := range []time.Duration{time.Second, usualTimeout} {
 		for rate, want := range map[int]float64{400: 340, 1500: 520} {
@@ -101,6 +103,7 @@ func TestBatchesKeepUpWithFixedArrivalRates(t *testing.T) {
 
 // Alone, each transaction would hold the row for longer than a batch waits for a lock.
 func TestBatchesKeepUpOnASlowDisk(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, sync := range []time.Duration{15 * time.Millisecond, 30 * time.Millisecond, 60 * time.Millisecond} {
 		underLoad(t, coordinator.Config{}, only(newBatchedRow), func(t *testing.T, r *loadRig) {
 			r.models["p"].batches.sync = sync

@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A participant is down with many commits pending. Each commit uses a bounded amount of memory, which does
@@ -91,6 +92,7 @@ func (p *downable) Recover(ctx context.Context, cluster string) ([]participants.
 }
 
 func TestOutageLeaksNothingAndDelaysNoOtherParticipant(t *testing.T) {
+	tier.From(t, tier.CI)
 	for mode, cfg := range map[string]coordinator.Config{
 		// With this backoff, each delivery is retried many times during the outage.
 		refusing:    {BackoffBase: time.Millisecond, BackoffCap: 50 * time.Millisecond},

@@ -34,6 +34,7 @@ func varies(least, extra time.Duration) func() time.Duration {
 }
 
 func TestCommitsContinueUnderOverload(t *testing.T) {
+	tier.From(t, tier.Verify)
 	const ms = time.Millisecond
 	for name, c := range map[string]struct {
 		capacity int
@@ -117,6 +118,7 @@ func TestOversizedBurstLosesOnlyItsExcess(t *testing.T) {
 }
 
 func TestSlowParticipantWithCapacityIsNotThrottled(t *testing.T) {
+	tier.From(t, tier.Verify)
 	for name, c := range map[string]struct{ least, extra, timeout time.Duration }{
 		"constant":      {2 * time.Second, 0, usualTimeout},
 		"tight timeout": {2 * time.Second, 0, 2200 * time.Millisecond},
@@ -140,6 +142,7 @@ func TestSlowParticipantWithCapacityIsNotThrottled(t *testing.T) {
 }
 
 func TestChangeOfLatencyCausesNoRefusals(t *testing.T) {
+	tier.From(t, tier.Verify)
 	for name, latency := range map[string]func(since time.Duration) time.Duration{
 		"stays slow":      func(time.Duration) time.Duration { return 3 * time.Second },
 		"stays very slow": func(time.Duration) time.Duration { return 5 * time.Second },
@@ -173,6 +176,7 @@ func onOneServer(slots int, names ...string) func() models {
 }
 
 func TestHungServiceLeavesPreparedSlotsToOthers(t *testing.T) {
+	tier.From(t, tier.Verify)
 	for _, slots := range []int{10, 100} {
 		underLoad(t, coordinator.Config{}, onOneServer(slots, "orders", "crm"), func(t *testing.T, r *loadRig) {
 			pay := r.order("", usualTimeout, "orders", "payment")
@@ -306,6 +310,7 @@ func TestIdentityGetsOneShareWhateverItsTimeouts(t *testing.T) {
 }
 
 func TestShardsOnOneServerDoNotDeadlockOverSlots(t *testing.T) {
+	tier.From(t, tier.CI)
 	shards := []string{"s1", "s2", "s3", "s4", "s5", "s6", "s7", "s8"}
 	for _, slots := range []int{8, 10, 20} {
 		underLoad(t, coordinator.Config{}, onOneServer(slots, shards...), func(t *testing.T, r *loadRig) {
@@ -319,6 +324,7 @@ func TestShardsOnOneServerDoNotDeadlockOverSlots(t *testing.T) {
 }
 
 func TestFloodDoesNotStarveOtherClients(t *testing.T) {
+	tier.From(t, tier.Verify)
 	for name, c := range map[string]struct {
 		cfg      coordinator.Config
 		identity string
@@ -354,6 +360,7 @@ func TestTransactionAtTwoOverloadedParticipantsGetsItsTurn(t *testing.T) {
 }
 
 func TestBacklogDrainsAtThePaceOfItsService(t *testing.T) {
+	tier.From(t, tier.CI)
 	const backlog = 600
 	for name, c := range map[string]struct {
 		workers int

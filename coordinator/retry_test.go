@@ -11,9 +11,11 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestFailingDeliveriesAreSetAsideAndDoNotDelayOthers(t *testing.T) {
+	tier.From(t, tier.Verify)
 	for name, err := range map[string]error{"classified": &participants.Undeliverable{Err: ct.ErrRejected}, "inferred": ct.ErrRejected} {
 		t.Run(name, func(t *testing.T) {
 			ct.Run(t, coordinator.Config{DeliveriesInFlight: 16}, func(r *ct.Rig) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var listSeed = flag.Uint64("list.seed", testseed.Get(), "the first `seed` of TestFilteredListsMatchAPlainScan")
@@ -113,6 +114,7 @@ func checkFilteredLists(t *testing.T, m, reference *Machine) (matches int) {
 // Two replicas apply a random log while they index it, take snapshots, expire records, crash, lose
 // their index and send each other snapshots.
 func TestFilteredListsMatchAPlainScan(t *testing.T) {
+	tier.From(t, tier.CI)
 	for seed := *listSeed; seed < *listSeed+3; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -167,6 +169,7 @@ func (r *replica) disturb(random *rand.Rand, other *replica) {
 }
 
 func TestARareMatchIsFoundWithoutAScan(t *testing.T) {
+	tier.From(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		j, r := historyJournal(t)
 		defer r.close()

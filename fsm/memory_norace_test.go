@@ -8,12 +8,15 @@ import (
 	"runtime"
 	"testing"
 	"time"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // This test bounds the memory of a transaction with two branches of 100 bytes each (R14): while it
 // is open, after it has finished below levelHistory, and the garbage that it creates. Each bound is
 // about 20% above the measured value.
 func TestMemoryOfATransaction(t *testing.T) {
+	tier.From(t, tier.CI)
 	const finished, open, batch = 64_000, 12_800, 64
 	j := newJournal(t)
 	bytes, objects := heap()

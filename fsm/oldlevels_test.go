@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var (
@@ -27,6 +29,7 @@ func oldLevelNames() string {
 
 // Features do not ask which format is in use, because every cluster that serves requests is at Baseline or above.
 func TestOnlyOneFileNamesOldLevels(t *testing.T) {
+	tier.From(t, tier.CI)
 	repository, checked := os.DirFS(".."), 0
 	err := fs.WalkDir(repository, ".", func(name string, d fs.DirEntry, err error) error {
 		if err == nil && d.IsDir() && (d.Name() == "node_modules" || name == ".git" || name == "bin") {

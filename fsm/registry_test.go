@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A revision changes exactly when the registration does, so that nodes reopen a participant only
@@ -146,6 +147,7 @@ func TestParticipantInUseCannotChangeItsResource(t *testing.T) {
 
 // A full registry rejects new participants (R14), but still allows changes to existing ones.
 func TestTheRegistryIsBounded(t *testing.T) {
+	tier.From(t, tier.CI)
 	j := newJournal(t)
 	var commands []Command
 	for i := range MaxParticipants - 3 {

@@ -25,6 +25,7 @@ import (
 // position, restoring and replaying the rest gives the same results and a byte-identical state as
 // replaying everything.
 func TestRestoreAndReplayEqualsFullReplay(t *testing.T) {
+	tier.From(t, tier.CI)
 	rapid.Check(t, func(t *rapid.T) {
 		j := newJournal(t)
 		snapshots := [][]byte{persist(t, newMachine(t))} // the one before the first entry

@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // Each fake step logs its name, and then runs the shell code in the variable DURING_name.
@@ -86,6 +88,7 @@ func (c checkout) expect(command string, wantCode int, wantRan string, patterns 
 }
 
 func TestLaterRunRunsOnlyTheStepsThatHaveNotPassed(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := newCheckout(t)
 	c.expect("bash check --status", 1, "", `^a +NOT RUN`, "0 of 3")
 	c.expect("DURING_b=false bash check", 1, "a b c", `^b +FAILED +\d+s  seed 7`, "NOT PASSED: b$")
@@ -97,6 +100,7 @@ func TestLaterRunRunsOnlyTheStepsThatHaveNotPassed(t *testing.T) {
 }
 
 func TestNamedStepsRunAgainAndAFailureReplacesAPass(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := newCheckout(t)
 	c.expect("bash check b", 0, "b", `^a +NOT RUN`, "1 of 3")
 	c.expect("bash check", 0, "a c")
@@ -106,12 +110,14 @@ func TestNamedStepsRunAgainAndAFailureReplacesAPass(t *testing.T) {
 }
 
 func TestRecordsSurviveAKilledRun(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := newCheckout(t)
 	c.expect(`DURING_b='kill -KILL $RUNNER' bash check || exit`, 137, "a b")
 	c.expect("bash check", 0, "b c")
 }
 
 func TestRecordsApplyToTheSameSourceAnywhere(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := newCheckout(t)
 	c.expect("echo 1 >new.go; rm main.go; bash check", 0, "a b c")
 	for _, change := range []string{
@@ -126,6 +132,7 @@ func TestRecordsApplyToTheSameSourceAnywhere(t *testing.T) {
 }
 
 func TestRecordsDoNotApplyToOtherSource(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := newCheckout(t)
 	c.expect("bash check", 0, "a b c")
 	for _, change := range []string{
@@ -138,6 +145,7 @@ func TestRecordsDoNotApplyToOtherSource(t *testing.T) {
 }
 
 func TestStepIsNotRecordedIfTheSourceChanges(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := newCheckout(t)
 	c.expect("DURING_b='echo 2 >main.go' bash check", 1, "a b c", `^a +NOT RUN`, `^b +ok.*NOT RECORDED`)
 	c.expect("bash check --status", 1, "", "NOT PASSED: a b$") // Only c ran on the changed source.
@@ -147,6 +155,7 @@ func TestStepIsNotRecordedIfTheSourceChanges(t *testing.T) {
 }
 
 func TestStepWithItsOwnInputsRunsAgainOnlyWhenTheyChange(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := newCheckout(t)
 	const check = "D_INPUTS='model spin.sh' bash check"
 	c.expect("mkdir model; echo 1 >model/a.pml; echo 1 >spin.sh; "+check, 0, "a b c d")
@@ -164,6 +173,7 @@ func TestRunFailsIfItCannotRecord(t *testing.T) {
 }
 
 func TestCIRunsEveryStepEveryTime(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := newCheckout(t)
 	c.expect("AS_CI=1 bash check; test ! -e ~/.cache", 0, "a b c", `^a +ok +\d+s$`, "^ci: passed 3 of 3 steps")
 	c.expect("bash check", 0, "a b c")
@@ -171,10 +181,11 @@ func TestCIRunsEveryStepEveryTime(t *testing.T) {
 }
 
 func TestVerifyRecordsWholeStepsWithTheirSeed(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := newCheckout(t)
-	c.must(`printf 'test:\n\t@echo $$DECREE_TEST_TIER$(SHOP) $$DECREE_TEST_SEED >>$$RAN\nverify:\n\t@bash scripts/verify.sh storage\n' >Makefile`)
-	c.must(`sed -i "s/^step_on '[^']*'/step_on main.go/" scripts/verify.sh`)
-	c.expect("DECREE_TEST_SEED=5 make verify SHOP=10", 0, "verify 5")
+	c.must(`printf 'PART :=\ntest:\n\t@echo $${DECREE_TEST_TIER}$(PART) $$DECREE_TEST_SEED >>$$RAN\nverify:\n\t@bash scripts/verify.sh storage\n' >Makefile`)
+	c.must(`sed -i.old "s/^step_on .*/step_on main.go \\\\/" scripts/verify.sh`)
+	c.expect("DECREE_TEST_SEED=5 make verify PART=10", 0, "verify 5")
 	c.expect("bash scripts/verify.sh --status", 1, "", `^storage +ok +\d+s  seed 5 `)
 }
 

@@ -1,3 +1,5 @@
+//test:race
+
 package transport_test
 
 import (

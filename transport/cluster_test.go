@@ -23,6 +23,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -49,6 +50,7 @@ func TestEveryNodeServesGRPCAndHTTP(t *testing.T) {
 
 // An HTTP client sets its deadline with a header, and gets the decision before that deadline.
 func TestHTTPResponseArrivesBeforeTheDeadline(t *testing.T) {
+	tier.From(t, tier.CI)
 	x := newTestCluster(t)
 	id := newID(t)
 	x.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Err: errors.New("disk full"), Stay: true})
@@ -102,6 +104,7 @@ func withGrowingDeadline(t *testing.T, call func(d time.Duration) (late bool)) {
 // run once, every client must get the same outcome, and no response may say "delivered" before
 // every branch has acknowledged.
 func TestOneTxIDAtEveryNodeWhileCommitsFail(t *testing.T) {
+	tier.From(t, tier.CI)
 	x := newTestCluster(t)
 	id := newID(t)
 	x.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Err: errors.New("disk full"), Stay: true})
@@ -148,6 +151,7 @@ func TestOneTxIDAtEveryNodeWhileCommitsFail(t *testing.T) {
 // The leader is isolated repeatedly while gRPC, HTTP and SDK clients submit to all nodes. Every
 // call must end with one definite outcome.
 func TestClientsNeverNoticeAFailover(t *testing.T) {
+	tier.From(t, tier.CI)
 	x := newFailoverCluster(t)
 	type run struct {
 		id       txn.TxID

@@ -9,6 +9,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -31,6 +32,7 @@ func (x *testCluster) deliveries(req *decreev1.ListDeliveriesRequest) (refs []*d
 }
 
 func TestStuckAndDamagedDeliveriesAreResolvedInBulk(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	x := newTestCluster(t)
 	for name, err := range map[string]error{
@@ -81,6 +83,7 @@ func TestStuckAndDamagedDeliveriesAreResolvedInBulk(t *testing.T) {
 }
 
 func TestResendReleasesAMessageWhoseDatabaseLostTheCommit(t *testing.T) {
+	tier.From(t, tier.CI)
 	x := newTestCluster(t)
 	x.startBroker()
 	lost := &participants.Heuristic{Receipt: txn.HeuristicAbort, Detail: "rolled back by hand"}

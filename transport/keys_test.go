@@ -24,6 +24,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -65,6 +66,7 @@ func TestFollowerListsAKeyImmediatelyAfterCommit(t *testing.T) {
 }
 
 func TestAKeyCommitsOnceThroughFailovers(t *testing.T) {
+	tier.From(t, tier.CI)
 	x := newFailoverCluster(t)
 	var mu sync.Mutex
 	effects := map[string]int{}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -60,6 +61,7 @@ func (x *testCluster) failOver() {
 }
 
 func TestLabelsFindTransactionsAfterAFailover(t *testing.T) {
+	tier.From(t, tier.CI)
 	x := newFailoverCluster(t)
 	via := x.follower()
 	branch := fmt.Sprintf(`{"participant": %q, "json": {}}`, transferRequest(newID(t)).GetBranches()[0].GetParticipant())
@@ -111,6 +113,7 @@ func TestLabelsFindTransactionsAfterAFailover(t *testing.T) {
 }
 
 func TestMessagesForOneBrokerAreAppendedOnceAndInOrder(t *testing.T) {
+	tier.From(t, tier.CI)
 	x := newFailoverCluster(t)
 	x.startBroker()
 	via := x.follower()

@@ -15,6 +15,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/proxy"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
 )
@@ -80,6 +81,7 @@ func submitPatiently(t *testing.T, n *testNode) error {
 }
 
 func TestFollowerAnswersWhenLinkToLeaderRefuses(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	leader, follower, link := followerBehindLink(t)
 	leader.coordinator.onSubmit(func(ctx context.Context, _ coordinator.Submission) (coordinator.Result, error) {
@@ -93,6 +95,7 @@ func TestFollowerAnswersWhenLinkToLeaderRefuses(t *testing.T) {
 }
 
 func TestFollowerAnswersWhenLinkToLeaderDropsPackets(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for name, raftLeader := range map[string]string{"only the API's link": "n1", "Raft's link too": ""} {
 		t.Run(name, func(t *testing.T) {
@@ -116,6 +119,7 @@ func TestFollowerAnswersWhenLinkToLeaderDropsPackets(t *testing.T) {
 }
 
 func TestTransferIsNotSentOnAConnectionThatIsSilent(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	_, follower, link := followerBehindLink(t)
 	c := decreev1.NewClusterClient(follower.dial(t))
@@ -130,6 +134,7 @@ func TestTransferIsNotSentOnAConnectionThatIsSilent(t *testing.T) {
 // The probe finds a silent connection before a call is sent on it, so the call gets a definite
 // error. Nothing else would close that connection before gRPC's keepalive does.
 func TestProbeClosesIdleConnectionThatIsSilent(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	_, follower, link := followerBehindLink(t)
 	conn, err := follower.router.ConnectLeader(t.Context(), follower.router.Leader())
@@ -148,6 +153,7 @@ func TestProbeClosesIdleConnectionThatIsSilent(t *testing.T) {
 // A transaction may take longer than LeaderTimeout, and so may a request that is queued on the
 // forwarding connection. Neither is interrupted while the leader can be reached.
 func TestSlowCallIsNotMistakenForBrokenLink(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for _, congested := range []bool{false, true} {
 		t.Run(fmt.Sprint("congested=", congested), func(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -70,6 +71,7 @@ func (w *watched) next() []view {
 
 // A follower lists its own view before the others. Only the leader's view has load figures.
 func TestLiveFromAFollower(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	x := newTestCluster(t)
 	id := newID(t)

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
@@ -67,6 +68,7 @@ func (c *securedCluster) senders(t *testing.T, n *testNode, who string) map[stri
 }
 
 func TestLargeRequestsWaitForMemoryWhileOthersSucceed(t *testing.T) {
+	tier.From(t, tier.CI)
 	const size, room, requests = 250 << 10, 6 << 20, 36
 	for _, path := range []string{"HTTP1", "chunked", "HTTP2", "unary", "gzip", "stream", "forwarded unary"} {
 		t.Run(path, func(t *testing.T) {
@@ -159,6 +161,7 @@ func TestClientThatSendsEverythingFirstCanReadItsRejection(t *testing.T) {
 }
 
 func TestOnlyImpossibleNumbersOfValuesAreRejected(t *testing.T) {
+	tier.From(t, tier.CI)
 	n := (&testNetwork{}).leader(t, "n1")
 	const densest = 1<<19 - 1 // [0,0,...] in 1 MiB
 	for body, want := range map[string]int{

@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -140,6 +141,7 @@ func (x *testCluster) submitTraced() map[string]string {
 }
 
 func TestMessagesKeepTheirTraceAndRedirectThroughAFailover(t *testing.T) {
+	tier.From(t, tier.CI)
 	x := newFailoverCluster(t)
 	x.startBroker()
 	want := x.submitTraced()

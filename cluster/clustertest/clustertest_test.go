@@ -13,6 +13,8 @@ import (
 
 	"github.com/hashicorp/raft"
 	"golang.org/x/net/nettest"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestConnBehavesAsNetConn(t *testing.T) {
@@ -180,6 +182,7 @@ func (c *counter) Restore(io.ReadCloser) error         { return nil }
 
 // Election timeouts cost no real time in a synctest bubble, so fifty failovers are limited only by the disk.
 func TestFailoversInVirtualTime(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, memory := range map[string]bool{"files": false, "memory": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -14,6 +14,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests check that imports between our packages follow importRules, and that the top
@@ -332,6 +334,7 @@ func TestSDKsAreLight(t *testing.T) {
 
 // The server may link a test package only for a documented command, with or without failpoints.
 func TestServerHasNoTestMachinery(t *testing.T) {
+	tier.From(t, tier.CI)
 	needed := []string{
 		"cmd/internal/localcluster",              // the nodes of "decree bench"
 		"cmd/internal/testcerts",                 // the certificates of "decree dev --tls"

@@ -17,6 +17,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // site is where a cluster of one node runs, loses its data and is restored.
@@ -91,6 +92,7 @@ func (s *site) awaitLog(text string) {
 }
 
 func TestEmptyNodesNoticeTheirBackups(t *testing.T) {
+	tier.From(t, tier.CI)
 	const warn, wait = "--backup-to backups --on-old-backups warn", "--backup-to backups"
 	s := newSite(t)
 	s.start(wait)
@@ -116,6 +118,7 @@ func TestEmptyNodesNoticeTheirBackups(t *testing.T) {
 }
 
 func TestABrokenStoreStopsOnlyFounders(t *testing.T) {
+	tier.From(t, tier.CI)
 	const warn, wait = "--backup-to log/backups --on-old-backups warn", "--backup-to log/backups"
 	s := newSite(t)
 	s.start(wait)
@@ -128,6 +131,7 @@ func TestABrokenStoreStopsOnlyFounders(t *testing.T) {
 }
 
 func TestDecidingAForgottenCommitNamesItsServices(t *testing.T) {
+	tier.From(t, tier.CI)
 	s := newSite(t)
 	cards := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer cards.Close()
@@ -152,6 +156,7 @@ func TestDecidingAForgottenCommitNamesItsServices(t *testing.T) {
 }
 
 func TestStatusFailsUntilAServiceHasAnsweredForARecoveredCommit(t *testing.T) {
+	tier.From(t, tier.CI)
 	var answers, committed atomic.Bool
 	stock := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")

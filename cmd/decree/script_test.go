@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/participanttest/transcript"
 	"github.com/decree-tx/decree/transport/client"
 	"github.com/decree-tx/decree/transport/operatortoken"
@@ -54,6 +55,7 @@ func (scriptTB) Helper() {}
 var updateScripts = flag.Bool("update", false, "rewrite the expected output in testdata/script")
 
 func TestScripts(t *testing.T) {
+	tier.From(t, tier.CI)
 	// The nodes run in this process, but each script's commands have a home of their own.
 	file, err := operatortoken.Open(t.TempDir())
 	token, errToken := file.Token()

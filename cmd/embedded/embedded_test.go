@@ -1,3 +1,5 @@
+//test:race
+
 package embedded_test
 
 import (
@@ -21,6 +23,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/branch"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -103,6 +106,7 @@ func commit(t *testing.T, c *embedded.Cluster, key string, branches ...client.Br
 var tea = client.JSON("stock", "tea")
 
 func TestTransactionCommitsThroughACrashInEachPhase(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	var running atomic.Pointer[embedded.Cluster]
 	crashes := make(chan error, 2)
@@ -161,6 +165,7 @@ func leaveOwed(t *testing.T) (dir, txid string) {
 }
 
 func TestRestartFinishesWhatWasOwed(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	dir, txid := leaveOwed(t)
 
@@ -200,6 +205,7 @@ func TestServiceMovesToItsOwnServer(t *testing.T) {
 }
 
 func TestKeyThatCloseAbortedCommitsAfterARestart(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	dir, preparing := t.TempDir(), make(chan struct{})
 	signal := sync.OnceFunc(func() { close(preparing) })
@@ -263,6 +269,7 @@ func TestDatabaseCommitsTogetherWithAService(t *testing.T) {
 }
 
 func TestFailedNodeDoesNotEndTheProgram(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	stock := &service{}
 	c := start(t, embedded.Config{Services: embedded.Services{"stock": stock}, Logger: hclog.NewNullLogger()})
@@ -279,6 +286,7 @@ func TestFailedNodeDoesNotEndTheProgram(t *testing.T) {
 }
 
 func TestUnusableDirectoryIsAnError(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	cfg := embedded.Config{Dir: t.TempDir(), Services: embedded.Services{"stock": &service{}}}
 	c := start(t, cfg)
@@ -313,6 +321,7 @@ func TestInvalidConfigListsEveryProblem(t *testing.T) {
 }
 
 func TestNothingIsLeftBehind(t *testing.T) {
+	tier.From(t, tier.CI)
 	services := embedded.Services{"stock": &service{}}
 	for name, run := range map[string]func(*testing.T){
 		"after Close": func(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/cmd/embedded"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -62,6 +63,7 @@ func payOnce(t *testing.T, cfg embedded.Config, key string) {
 }
 
 func TestNewClusterRefusesADatabaseWithAnotherClustersCommits(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for driver, engine := range map[string]databases.Engine{"postgres": databases.Postgres, "mysql": databases.MySQLOrMariaDB()} {
 		t.Run(driver, func(t *testing.T) {
@@ -104,6 +106,7 @@ func TestRealResourceNeedsADirectoryOrTemporary(t *testing.T) {
 }
 
 func TestServiceWithoutItsVotesDoesNotStart(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	dir, txid := leaveOwed(t)
 	file, stock := filepath.Join(dir, "service-stock.db"), &service{}
@@ -140,6 +143,7 @@ func TestServiceWithoutItsVotesDoesNotStart(t *testing.T) {
 }
 
 func TestEmptyNodeIsReplaced(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	cfg := embedded.Config{Dir: t.TempDir(), Services: embedded.Services{"stock": &service{}}}
 	c := start(t, cfg)

@@ -6,10 +6,12 @@ import (
 
 	"github.com/decree-tx/decree/cmd/embedded"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 func TestTemporaryClusterContinuesAfterASuiteResetsItsSchema(t *testing.T) {
+	tier.From(t, tier.CI)
 	for driver, db := range map[string]struct {
 		engine databases.Engine
 		table  string

@@ -22,6 +22,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var alwaysFails = participanttest.Answer{Err: io.EOF, Fate: participanttest.Dropped, Stay: true}
@@ -65,6 +66,7 @@ func (x *witnessCluster) loseCommitAtService() (lost txn.TxID, restore func()) {
 }
 
 func TestAdoptedBranchIsAnOrdinaryDelivery(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		lost, restore := x.loseCommitAtService()
 		restore()
@@ -107,6 +109,7 @@ func TestRecoveredCommitIsNotReplayedWithoutItsResults(t *testing.T) {
 }
 
 func TestServiceThatCannotBeAskedIsReportedUntilItAnswersOrIsDismissed(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, dismiss := range []bool{false, true} {
 		runWithWitnesses(t, fmt.Sprint("dismiss=", dismiss), func(x *witnessCluster) {
 			lost, restore := x.loseCommitAtService()
@@ -127,6 +130,7 @@ func TestServiceThatCannotBeAskedIsReportedUntilItAnswersOrIsDismissed(t *testin
 }
 
 func TestServiceIsAskedAboutCommitsBeyondTheFirstPage(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		restore := x.backUp()
 		x.stopAll()
@@ -153,6 +157,7 @@ func TestServiceIsAskedAboutCommitsBeyondTheFirstPage(t *testing.T) {
 }
 
 func TestRowThatIsReadAfterAForcedAbortIsDamageAndBlocksItsKey(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		restore, resume := x.backUp(), x.stallCommits("billing")
 		half := x.mustCommit("half", "orders", "billing")
@@ -176,6 +181,7 @@ func TestRowThatIsReadAfterAForcedAbortIsDamageAndBlocksItsKey(t *testing.T) {
 }
 
 func TestAbortAfterTheScanDoesNotOverruleALateCommit(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		restore, resumeOrders, resumeBilling := x.backUp(), x.stallCommits("orders"), x.stallCommits("billing")
 		late := x.mustCommit("late", "orders", "billing")
@@ -195,6 +201,7 @@ func TestAbortAfterTheScanDoesNotOverruleALateCommit(t *testing.T) {
 }
 
 func TestBranchIsNoLongerLeftToAnOperatorOnceItsCommitIsAdopted(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		restore, resume := x.backUp(), x.stallCommits("billing")
 		x.mustCommit("half", "orders", "billing")
@@ -214,6 +221,7 @@ func TestBranchIsNoLongerLeftToAnOperatorOnceItsCommitIsAdopted(t *testing.T) {
 }
 
 func TestDecisionAboutConflictingRowsIsDamage(t *testing.T) {
+	tier.From(t, tier.CI)
 	for decision, want := range map[txn.Decision]string{
 		txn.Abort:  "Aborted orders:heuristic-commit billing:done",
 		txn.Commit: "Committed orders:done billing:heuristic-abort",
@@ -254,6 +262,7 @@ func (x *witnessCluster) recoverFrom(id string) {
 }
 
 func TestRequestsThatAHaltInterruptsNeedNoOperator(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		x.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Delay: time.Hour, Stay: true})
 		now := x.leader(nil).Machine.Cluster().Now

@@ -84,6 +84,7 @@ func TestClockIsConfirmedOnlyByALiveLeader(t *testing.T) {
 // follows a jump of one hour forward, which happens when slow clocks are corrected: if cluster time stayed
 // behind, all new txids would be rejected as being in the future.
 func TestNewLeaderFollowsOnlyPlausibleClockJumps(t *testing.T) {
+	tier.From(t, tier.CI)
 	for off, want := range map[time.Duration]time.Duration{240 * time.Hour: 0, -240 * time.Hour: 0, time.Hour: time.Hour, -time.Hour: 0} {
 		if off < 0 && tier.Current() < tier.Verify {
 			continue

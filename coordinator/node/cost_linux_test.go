@@ -10,10 +10,13 @@ import (
 	"syscall"
 	"testing"
 	"testing/synctest"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // The test runs itself under strace, which also sees the syncs of the libraries.
 func TestSyncsOfATransaction(t *testing.T) {
+	tier.From(t, tier.CI)
 	const inChild, mark = "DECREE_TEST_COUNTED_LOAD", "counted-load"
 	for _, b := range budgets {
 		t.Run(b.name, func(t *testing.T) {

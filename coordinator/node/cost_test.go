@@ -22,6 +22,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/stub"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 const (
@@ -55,6 +56,7 @@ var budgets = []budget{
 const countedTransactions, margin = 640, 1.03
 
 func TestCostOfATransaction(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, b := range budgets {
 		t.Run(b.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -45,6 +45,7 @@ const (
 // The one exception is an older copy of the whole directory, which no node can recognize. See "Roll back to
 // volume snapshots" in the manual.
 func TestADamagedNodeRefusesOrAnswersCorrectly(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Logf("-damage.seed=%d", *damageSeed)
 	for _, store := range []cluster.LogStore{cluster.WAL, cluster.BoltDB} {
 		kinds := map[string]map[string][]string{}

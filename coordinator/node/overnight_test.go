@@ -35,6 +35,7 @@ var overnight = flag.Int("overnight", tier.Size(60*nightSteps, 60*nightSteps, 60
 //
 //	go test ./coordinator/node -run TestOvernight -v -timeout 1h -overnight 10000000
 func TestOvernightLoadKeepsMemoryAndDiskBounded(t *testing.T) {
+	tier.From(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		n := startLoadedNode(t, *overnight, false, fsm.Newest)
 		defer n.close()

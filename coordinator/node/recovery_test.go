@@ -15,6 +15,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var (
@@ -82,6 +83,7 @@ func TestDatabaseIsNotUsedBeforeItsCheck(t *testing.T) {
 }
 
 func TestRetryDoesNotOvertakeTheCheckOfAnotherDatabase(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, batched := range map[string]bool{"alone": false, "in a batch": true} {
 		t.Run(name, func(t *testing.T) {
 			withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
@@ -103,6 +105,7 @@ func TestRetryDoesNotOvertakeTheCheckOfAnotherDatabase(t *testing.T) {
 }
 
 func TestDatabaseThatHangsAfterARestartDelaysNoNewWork(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, warn := range map[string]bool{"halt": false, "warn": true} {
 		t.Run(name, func(t *testing.T) {
 			withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
@@ -128,6 +131,7 @@ func TestDatabaseThatHangsAfterARestartDelaysNoNewWork(t *testing.T) {
 }
 
 func TestDatabaseWhoseRegistrationWasLostIsCheckedToo(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
 		rollBack := x.copyVolumes()
 		x.register("later")
@@ -142,6 +146,7 @@ func TestDatabaseWhoseRegistrationWasLostIsCheckedToo(t *testing.T) {
 }
 
 func TestWarningInsteadOfAHalt(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
 		rollBack := x.copyVolumes()
 		x.mustCommit("lost", "orders")
@@ -154,6 +159,7 @@ func TestWarningInsteadOfAHalt(t *testing.T) {
 }
 
 func TestFailoverNeitherWaitsForChecksNorHalts(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
 		x.setTable("orders", hangs)
 		x.setTable("billing", markerTable{stray: newID()})
@@ -170,6 +176,7 @@ func TestFailoverNeitherWaitsForChecksNorHalts(t *testing.T) {
 }
 
 func TestStrayRowNeitherHaltsARestartNorHidesARollback(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
 		x.setTable("orders", markerTable{stray: idOfAge(-4 * time.Minute)})
 		x.wantHalted(false, 1)
@@ -182,6 +189,7 @@ func TestStrayRowNeitherHaltsARestartNorHidesARollback(t *testing.T) {
 }
 
 func TestAcceptedKeyWaitsForTheScanOfItsDatabase(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		x.rehearses = true
 		restore := x.backUp()
@@ -214,6 +222,7 @@ func TestAcceptedKeyWaitsForTheScanOfItsDatabase(t *testing.T) {
 }
 
 func TestConflictOfAMemberHaltsOnce(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		x.stopAll()
 		x.startAll()
@@ -236,6 +245,7 @@ func TestConflictOfAMemberHaltsOnce(t *testing.T) {
 }
 
 func TestRestoreAdoptsCommitsAndBlocksTheirKeys(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		restore := x.backUp()
 		whole := x.mustCommit("whole", "orders", "billing")
@@ -329,6 +339,7 @@ func TestKeysThatLeaveNoRowStayLost(t *testing.T) {
 }
 
 func TestKeysWaitForEveryDatabase(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		restore := x.backUp()
 		x.register("later")

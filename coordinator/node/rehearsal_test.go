@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests cover a restore without --down-for, after which the old cluster may still be running.
@@ -62,6 +63,7 @@ func (x *witnessCluster) rehearseHalfDelivered() txn.TxID {
 }
 
 func TestRehearsalFencesOnlyWhatItUses(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		half := x.rehearseHalfDelivered()
 		x.wantKeyLost(half, "half", "orders", "billing", "a")
@@ -84,6 +86,7 @@ func TestRehearsalFencesOnlyWhatItUses(t *testing.T) {
 }
 
 func TestUsingAServiceFinishesItsAdoptedBranches(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		x.rehearseHalfDelivered()
 		x.wantFenced()
@@ -125,6 +128,7 @@ func TestFirstBlockAtADatabaseWaitsForItsFence(t *testing.T) {
 }
 
 func TestNextLeaderKeepsTheResultsOfARehearsal(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		x.rehearse()
 		x.must(x.leader(nil).AcceptKeys(x.ctx(), fsm.Operator{}))
@@ -145,6 +149,7 @@ func TestNextLeaderKeepsTheResultsOfARehearsal(t *testing.T) {
 }
 
 func TestAcceptedKeysRunAtTheFirstAttempt(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		x.rehearse()
 		x.must(x.leader(nil).AcceptKeys(x.ctx(), fsm.Operator{}))
@@ -210,6 +215,7 @@ func TestOperatorsAbortReadsEveryRowOfItsMillisecond(t *testing.T) {
 }
 
 func TestKeyThatTheOldClusterCommitsLaterDoesNotRunAgain(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, after := range map[string]time.Duration{"lost txid": -time.Second, "txid after the restore": time.Second} {
 		t.Run(name, func(t *testing.T) {
 			withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
@@ -229,6 +235,7 @@ func TestKeyThatTheOldClusterCommitsLaterDoesNotRunAgain(t *testing.T) {
 }
 
 func TestOperatorEndsARehearsalWithoutOverrulingARow(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		x.rehearses = true
 		c, cluster, id := x.leader(nil).Coordinator, x.leader(nil).Machine.ClusterID(), newID()
@@ -256,6 +263,7 @@ func TestOperatorEndsARehearsalWithoutOverrulingARow(t *testing.T) {
 }
 
 func TestFirstUseReadsOtherDatabasesOnlyForHeldTransactions(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, conflict := range map[string]bool{"none": false, "conflicting rows": true} {
 		t.Run(name, func(t *testing.T) {
 			withWitnesses(t, func(t *testing.T, x *witnessCluster) {

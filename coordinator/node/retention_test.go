@@ -8,6 +8,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // The horizon normally follows the retention (R11). Above MaxRetained it advances early to bound resources
@@ -42,6 +43,7 @@ func TestHorizonAdvancesEarlyAboveMaxRetained(t *testing.T) {
 // Without a history, a key is forgotten as soon as the horizon passes it, so the horizon must not advance early
 // before the level has risen (R11).
 func TestUpgradeOfAFullMemoryKeepsKeys(t *testing.T) {
+	tier.From(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		n := startLoadedNode(t, 1000, true, levelBefore(t, fsm.Collect{Limit: 1, Retention: time.Hour}))
 		first := n.mustPay("order-1")
@@ -81,6 +83,7 @@ func (n *loadedNode) mustPay(key string) txn.TxID {
 // TestKeysAreKeptForTheRetentionAtAnyRate checks that MaxRetained moves only the horizon, and that
 // an idle node frees the disk once the retention has passed.
 func TestKeysAreKeptForTheRetentionAtAnyRate(t *testing.T) {
+	tier.From(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		n := startLoadedNode(t, 1000, true, fsm.Newest)
 		defer n.close()

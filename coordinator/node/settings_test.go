@@ -8,6 +8,7 @@ import (
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var (
@@ -95,6 +96,7 @@ func TestLongestRetentionAppliesWhileItsMemberIsDown(t *testing.T) {
 }
 
 func TestRetentionFallsOnceEveryMemberHasLoweredIt(t *testing.T) {
+	tier.From(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		x := newRetentionCluster(t, fsm.Newest, longRetention)
 		x.restart(shortRetention, "n2", "n3")
@@ -110,6 +112,7 @@ func TestRetentionFallsOnceEveryMemberHasLoweredIt(t *testing.T) {
 
 // The data of releases before 0.5.0 has no recorded retention, and a member that is down sends no report.
 func TestRetentionOfEarlierLeadersAppliesUntilItIsRecorded(t *testing.T) {
+	tier.From(t, tier.CI)
 	withoutHistory := levelBefore(t, fsm.Collect{Limit: 1, Retention: time.Hour})
 	for _, level := range []fsm.Level{withoutHistory, levelBefore(t, fsm.SetRetention{Retention: longRetention})} {
 		synctest.Test(t, func(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var shop = txn.OwnerOf("client/shop")
@@ -96,6 +97,7 @@ func TestLostCommitStaysUnknownWhileItsWitnessIsUnread(t *testing.T) {
 }
 
 func TestWaitForAnUnreadDatabaseEnds(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, end := range map[string]func(x *witnessCluster){
 		"it returns": func(x *witnessCluster) { x.setTable("orders", markerTable{}) },
 		"it is dismissed": func(x *witnessCluster) {
@@ -136,6 +138,7 @@ func TestWaitForAnUnreadDatabaseEnds(t *testing.T) {
 }
 
 func TestDismissedDatabaseIsStillCheckedAndDoubtedAfterTheNextRestart(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
 		rollBack := x.copyVolumes()
 		x.mustCommit("lost", "orders")
@@ -163,6 +166,7 @@ func (x *witnessCluster) restart() {
 }
 
 func TestIdleCopyLeavesNewBranchesAloneAndHaltsAtTheFirstCommit(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		x.restart()
 		x.stage("billing", newID())
@@ -182,6 +186,7 @@ func TestIdleCopyLeavesNewBranchesAloneAndHaltsAtTheFirstCommit(t *testing.T) {
 }
 
 func TestIdleCopyFinishesOldBranchesWithoutLockingOutTheOriginal(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		resume := x.stallCommits("orders")
 		x.mustCommit("owed", "orders")
@@ -202,6 +207,7 @@ func TestIdleCopyFinishesOldBranchesWithoutLockingOutTheOriginal(t *testing.T) {
 }
 
 func TestFirstRequestDoesNotLockOutACopyThatHasJustCommitted(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		x.restart()
 		x.mustCommit("own", "billing")
@@ -227,6 +233,7 @@ func TestFirstRequestDoesNotLockOutACopyThatHasJustCommitted(t *testing.T) {
 }
 
 func TestStrayRowBesideOwnCommitsStopsNoWork(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
 		x.restart()
 		x.mustCommit("own", "orders")
@@ -244,6 +251,7 @@ func TestStrayRowBesideOwnCommitsStopsNoWork(t *testing.T) {
 }
 
 func TestHaltIsNotDismissedIfADatabaseWouldRejectTheLeader(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		rollBack := x.copyVolumes()
 		x.mustCommit("lost", "orders")

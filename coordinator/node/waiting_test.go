@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // maxWaitingBytes limits the leader's live heap for each transaction that waits for a participant, including
@@ -25,6 +26,7 @@ const maxWaitingBytes = 4096
 
 // Transactions that wait for an unresponsive participant use little memory and no goroutines (R14).
 func TestWaitingTransactionsAreSmall(t *testing.T) {
+	tier.From(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		leader := startBench(t, 1, true)
 		r := participants.Registration{Name: "unresponsive", Driver: "unresponsive", Config: []byte("{}")}

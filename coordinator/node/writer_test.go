@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestWriterFailsQueuedProposalsOnClose(t *testing.T) {
@@ -353,6 +354,7 @@ func TestClusterTimeAdvancesFromTheEpochStart(t *testing.T) {
 
 // The horizon advances without any requests, so that finished transactions eventually expire (R11, R14).
 func TestHorizonAdvancesInAnIdleCluster(t *testing.T) {
+	tier.From(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestCluster(t, nil)
 		before := x.leader(nil).Machine.Cluster().Horizon

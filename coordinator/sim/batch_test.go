@@ -16,6 +16,7 @@ var batchEvents = []string{
 
 // The test runs worlds, every other one with cluster faults, until each event has happened several times.
 func TestBatchesMeetEveryFeature(t *testing.T) {
+	tier.From(t, tier.CI)
 	const maxWorlds = 60
 	times := tier.Size(1, 1, 3)
 	var total Tally

@@ -13,7 +13,7 @@ import (
 )
 
 var (
-	disasterWorlds = flag.Int("sim.disasters", tier.Size(1, 4, 100, worldsForAllEvents), "how many worlds TestCommitsSurviveDisasters runs")
+	disasterWorlds = flag.Int("sim.disasters", tier.Size(1, 2, 100, worldsForAllEvents), "how many worlds TestCommitsSurviveDisasters runs")
 	without        = flag.String("sim.without", "", "leave out the circumstances of disasters that contain one of these comma-separated texts")
 )
 
@@ -23,6 +23,7 @@ const disastersPerWorld = 2
 const worldsForAllEvents = 1000
 
 func TestCommitsSurviveDisasters(t *testing.T) {
+	tier.From(t, tier.CI)
 	var mu sync.Mutex // guards total
 	var total Tally
 	omitted := strings.FieldsFunc(*without, func(r rune) bool { return r == ',' })
@@ -45,6 +46,7 @@ func TestCommitsSurviveDisasters(t *testing.T) {
 
 // Each of these worlds has once shown a fault. The omitted circumstances would have shown another one first.
 func TestDisasterRegressions(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, p := range map[string]Plan{
 		"a commit is aborted while its witness is down":    {Seed: 11, Without: []string{"copy", "empty"}},
 		"an operator aborts a commit":                      {Seed: 57, Without: []string{"copy", "empty"}},

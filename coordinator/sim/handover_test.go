@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/coordinator/node"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var handovers = flag.Int("sim.handovers", 10, "how many failovers TestFailoverWaitsForNoOtherDatabase times")
@@ -19,6 +20,7 @@ var handovers = flag.Int("sim.handovers", 10, "how many failovers TestFailoverWa
 // After an ordinary failover, the log is known to be whole, so a database that is down delays nothing that does not use
 // it. With -v, the test prints how long each kind of request has taken from the new leader's start, in virtual time.
 func TestFailoverWaitsForNoOtherDatabase(t *testing.T) {
+	tier.From(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(Plan{Seed: *seed, Disasters: 1})
 		w.bootstrap()

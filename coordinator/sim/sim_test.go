@@ -22,13 +22,14 @@ import (
 )
 
 var (
-	failovers  = flag.Int("sim.failovers", tier.Size(100, 500, 4000, 50_000), "how many failovers TestFailovers goes through")
+	failovers  = flag.Int("sim.failovers", tier.Size(100, 300, 4000, 50_000), "how many failovers TestFailovers goes through")
 	seed       = flag.Uint64("sim.seed", testseed.Get(), "seed of the first world")
 	perWorld   = flag.Int("sim.world", defaultFailovers, "failovers of one world")
 	printStory = flag.Bool("sim.story", false, "print every world's event log")
 )
 
 func TestFailovers(t *testing.T) {
+	tier.From(t, tier.CI)
 	first := *seed
 	var (
 		mu      sync.Mutex
@@ -79,6 +80,7 @@ func TestLeaderIsStableWithoutFaults(t *testing.T) {
 // While nothing fails and all participants report their lock waits, the leader ends every deadlock
 // before a lock timeout does. Every consistent read succeeds in such a world.
 func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
+	tier.From(t, tier.CI)
 	p := Plan{Seed: *seed, Failovers: 60, Calm: true, HotRows: true}
 	tally, _ := runWorld(t, p)
 	t.Logf("seed %d: %d committed, %d had sequential prepares, %d were aborted for a deadlock", p.Seed, tally.Committed, tally.InOrder, tally.Deadlocks)
@@ -92,6 +94,7 @@ func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
 
 // One leader finds every loss, without the full check that each new leader begins with.
 func TestDamageMatchesLostCommitsWithoutFailovers(t *testing.T) {
+	tier.From(t, tier.CI)
 	p := Plan{Seed: *seed, Failovers: 60, Calm: true, Databases: true}
 	if tally, _ := runWorld(t, p); tally.LostCommits == 0 {
 		t.Errorf("seed %d: no commit was lost", p.Seed)
@@ -99,6 +102,7 @@ func TestDamageMatchesLostCommitsWithoutFailovers(t *testing.T) {
 }
 
 func TestOtherInstancesRecoverXABranches(t *testing.T) {
+	tier.From(t, tier.CI)
 	p := Plan{Seed: *seed, Failovers: 150, Calm: true, XA: true}
 	if tally, _ := runWorld(t, p); tally.RecoveredXA == 0 || tally.RecoveredXA == tally.BranchesXA {
 		t.Errorf("seed %d: recovery committed %d of %d branches", p.Seed, tally.RecoveredXA, tally.BranchesXA)
@@ -107,6 +111,7 @@ func TestOtherInstancesRecoverXABranches(t *testing.T) {
 
 // The audit detects each kind of corruption, and Save writes the event log, the history and the replay command.
 func TestAuditDetectsAndSavesViolations(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, tt := range map[string]struct {
 		corrupt func(*World, txn.TxID, *txn.Transaction)
 		want    string

@@ -1,3 +1,5 @@
+//test:race
+
 package grpcparticipant_test
 
 import (

@@ -27,6 +27,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sim"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
@@ -257,6 +258,7 @@ func (b *bank) start(t *testing.T) {
 }
 
 func TestKVStoreConformsOverGRPC(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, w := range callModes {
 		t.Run(w.name, func(t *testing.T) {
 			seed := testseed.Get()
@@ -329,6 +331,7 @@ func conform(t *testing.T, w callMode, c *tally) {
 }
 
 func TestSimulatedParticipantConformsOverGRPC(t *testing.T) {
+	tier.From(t, tier.CI)
 	participanttest.Run(t, participanttest.Harness{Start: func(t *testing.T) *participanttest.Subject {
 		var mu sync.Mutex
 		counts := map[string]int{}

@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/participants/kv"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // bank is a kv store behind an HTTP server that can restart on the same address. Each test chooses
@@ -119,6 +120,7 @@ func countIn(t *testing.T, store *kv.Store, counter string) int {
 }
 
 func TestStoreConformsOverHTTP(t *testing.T) {
+	tier.From(t, tier.CI)
 	conforms(t, func(*testing.T) (*bank, httpparticipant.Config) {
 		return &bank{}, httpparticipant.Config{URL: "http://"}
 	})

@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	httpparticipant "github.com/decree-tx/decree/participants/http"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // need finds a required program. The test fails if it is missing, so that untested code is not
@@ -104,6 +105,7 @@ func (c *counter) value(t *testing.T, name string) int {
 // The Node example passes the conformance suite, including kill -9. All checks share one service,
 // and each uses its own cluster id.
 func TestNodeExampleConforms(t *testing.T) {
+	tier.From(t, tier.CI)
 	all, journal := t, filepath.Join(t.TempDir(), "journal")
 	c := startCounter(all, journal)
 	participanttest.Run(t, participanttest.Harness{Start: func(t *testing.T) *participanttest.Subject {
@@ -174,6 +176,7 @@ func cutOnce(t *testing.T, service string, arrives bool) (url string) {
 // A crash during a write leaves a partial line that was never acknowledged. The service must ignore
 // it, and it must not corrupt the next line.
 func TestExampleAfterATornWrite(t *testing.T) {
+	tier.From(t, tier.CI)
 	journal := filepath.Join(t.TempDir(), "journal")
 	c := startCounter(t, journal)
 	first, second := newBranch(`{"counter": "a", "add": 1}`), newBranch(`{"counter": "b", "add": 1}`)

@@ -24,6 +24,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/stub"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // R4: Open does not block. Recovers is false until the service is up and has answered the
@@ -162,6 +163,7 @@ func TestHandlerPaginatesRecover(t *testing.T) {
 
 // The whole list is rejected if it has an invalid id, too many branches or endless pages.
 func TestListsThatCannotBeTrusted(t *testing.T) {
+	tier.From(t, tier.CI)
 	good := uuid.Must(uuid.NewV7()).String()
 	full := `{"branches": [` + strings.TrimSuffix(strings.Repeat(fmt.Sprintf(`{"txid": %q, "branch": 1},`, good), 1000), ",") + `]`
 	const noList, noBranch = `no "branches" list`, "invalid branch"

@@ -28,6 +28,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	httpparticipant "github.com/decree-tx/decree/participants/http"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/participanttest/transcript"
 )
 
@@ -133,6 +134,7 @@ var agree = saysJSON(200, `{"vote": "commit"}`)
 
 // The whole contract holds over TLS with a token.
 func TestStoreConformsOverTLSWithAToken(t *testing.T) {
+	tier.From(t, tier.CI)
 	ca := newAuthority(t)
 	security := ca.server(t, "127.0.0.1")
 	conforms(t, func(t *testing.T) (*bank, httpparticipant.Config) {
@@ -224,6 +226,7 @@ func TestNoDowngrade(t *testing.T) {
 // The node presents its client certificate. The files can be replaced one at a time while calls
 // continue, and no call fails in between.
 func TestCertificatesRotate(t *testing.T) {
+	tier.From(t, tier.CI)
 	first, second := newAuthority(t), newAuthority(t)
 	dir := t.TempDir()
 	ca := filepath.Join(dir, "ca.pem")
@@ -279,6 +282,7 @@ func TestCertificatesRotate(t *testing.T) {
 // A token is read again when it has changed, sent to the service alone, and never
 // shown: not in an error, nor in the log.
 func TestTokenRotates(t *testing.T) {
+	tier.From(t, tier.CI)
 	file := filepath.Join(t.TempDir(), "token")
 	var log transcript.Buffer
 	var taken atomic.Value

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/participants/loopback/ports"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A step is a fenced block of the example's README: a start of the service, or
@@ -52,6 +53,7 @@ func readTranscript(t *testing.T, text string) []step {
 // The commands in the example's README produce exactly the output shown. Only the port is changed,
 // so that tests can run in parallel.
 func TestTranscript(t *testing.T) {
+	tier.From(t, tier.CI)
 	need(t, "node")
 	bash, _ := need(t, "bash"), need(t, "curl")
 	text, err := os.ReadFile(filepath.Join("example", "README.md"))

@@ -20,6 +20,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // written creates and closes a store with some data and one prepared branch.
@@ -63,6 +64,7 @@ func changeRows(t *testing.T, path string, edit func(*bbolt.Tx) error) {
 }
 
 func TestOpenRejectsForeignAndCorruptFiles(t *testing.T) {
+	tier.From(t, tier.CI)
 	page := os.Getpagesize()
 	noise := make([]byte, 16*page)
 	source := rand.New(rand.NewPCG(1, 2))

@@ -52,6 +52,7 @@ func awaitHeld(t *testing.T, p participants.Participant, destination, finding st
 }
 
 func TestNATSHoldsMessagesThatAStreamWouldLose(t *testing.T) {
+	tier.From(t, tier.CI)
 	server := brokers.NATS(t, `no_auth_user: admin
 authorization: {users: [{user: admin, password: pw},
   {user: publisher, password: pw, permissions: {publish: "*.*", subscribe: "_INBOX.>"}},
@@ -130,7 +131,7 @@ authorization: {users: [{user: admin, password: pw},
 }
 
 func TestKafkaHoldsMessagesThatOneOfSeveralReplicasWouldAcknowledge(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	authority, certificate, key := certificates(t)
 	t.Setenv("DECREE_CA_PEM", string(authority))
 	t.Setenv("DECREE_KAFKA", brokers.KafkaPassword)

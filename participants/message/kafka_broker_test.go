@@ -27,7 +27,7 @@ import (
 
 // TestKafka starts one real broker for all its subtests.
 func TestKafka(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	authority, certificate, key := certificates(t)
 	t.Setenv("DECREE_CA_PEM", string(authority))
 	t.Setenv("DECREE_KAFKA", brokers.KafkaPassword)

@@ -27,6 +27,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/message"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/remote"
 )
 
@@ -77,6 +78,7 @@ func header(r *kgo.Record, name string) string {
 }
 
 func TestKafkaPublishesWhileBrokersDie(t *testing.T) {
+	tier.From(t, tier.CI)
 	dir := t.TempDir()
 	// Reserve the ports, because the brokers restart on them.
 	var reserved []int
@@ -138,6 +140,7 @@ func TestKafkaPublishesWhileBrokersDie(t *testing.T) {
 
 // Each error says how to fix it, and the message is published after the fix.
 func TestKafkaRefusals(t *testing.T) {
+	tier.From(t, tier.CI)
 	brokers := cluster(t, kfake.NumBrokers(2), kfake.SeedTopics(1, "orders"))
 	b := branch(1, `{"destination": "orders", "key": "4711", "body": 1}`)
 	for _, c := range []struct {
@@ -164,6 +167,7 @@ func TestKafkaRefusals(t *testing.T) {
 
 // The node's network rules also apply to the addresses that brokers advertise.
 func TestKafkaChecksAdvertisedAddresses(t *testing.T) {
+	tier.From(t, tier.CI)
 	brokers := cluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "orders"))
 	_, port, _ := net.SplitHostPort(brokers.ListenAddrs()[0])
 	number, err := strconv.Atoi(port)

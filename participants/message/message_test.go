@@ -1,3 +1,5 @@
+//test:race
+
 package message_test
 
 // These tests check that an unpublishable payload is rejected before the commit, that a client's

@@ -93,7 +93,7 @@ func replicatedStream(t *testing.T, config *nats.StreamConfig) ([]*brokers.Serve
 // NATS 2.10 remembers the id of a message that a replicated stream has rejected or could not
 // replicate, and calls each repeat a duplicate.
 func TestNATSReplicatedStreamStoresWhatItCallsADuplicate(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Run("after a rejection", storesAfterRejection)
 	if tier.Current() >= tier.Verify { // its elections take many seconds
 		t.Run("after loss of quorum", storesAfterLossOfQuorum)

@@ -25,6 +25,7 @@ import (
 	"github.com/decree-tx/decree/participants/message"
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/remote"
 	"github.com/decree-tx/decree/transport/certs"
 )
@@ -110,6 +111,7 @@ func ids(t *testing.T, js nats.JetStreamContext) map[string]int {
 }
 
 func TestNATSPublishesOnceWhileTheServerDies(t *testing.T) {
+	tier.From(t, tier.CI)
 	server := brokers.NATS(t, "")
 	stream(t, server.Address)
 	p := open(t, message.NATS(""), fmt.Sprintf(`{"servers": [%q]}`, server.Address))

@@ -50,7 +50,7 @@ func take(t *testing.T, c *amqp.Channel, queue string) (all []amqp.Delivery) {
 }
 
 func TestRabbitMQ(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	server := startRabbitMQ(t)
 	queues := channel(t, server.Address)
 	config := fmt.Sprintf(`{"servers": [%q]}`, server.Address)

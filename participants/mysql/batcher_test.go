@@ -12,6 +12,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -63,6 +64,7 @@ func together(statements ...string) string {
 }
 
 func TestMembersGetTheResultsThatTheyGetAlone(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	if db.isMySQL() { // It batches no statement that returns rows.
@@ -217,6 +219,7 @@ func TestPassOutlivesOtherClustersAndItsOwnLeader(t *testing.T) {
 }
 
 func TestSlowMemberIsNotBlockedAndCanBeCancelled(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.open(t, rawSQL)

@@ -17,13 +17,14 @@ import (
 )
 
 func TestConformance(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	conform(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 }
 
 func TestConformanceWithBinaryLog(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
-	tier.From(t, tier.CI)
 	conform(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Settings: map[string]string{
 		"log_bin": "binlog", "sync_binlog": "1", "binlog_format": "MIXED", "server_id": "1",
 	}}))

@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests check that a connection to the wrong server causes a retryable error and never a
@@ -22,6 +23,7 @@ import (
 
 // A different or read-only database proves nothing about a branch, so every call must fail (R9).
 func TestWrongDatabaseReportsNoOutcome(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b, other := newTestDatabase(t, server), newTestDatabase(t, server)
@@ -81,6 +83,7 @@ func TestWrongDatabaseReportsNoOutcome(t *testing.T) {
 // A server that becomes read-only rejects an unprivileged user's commit. The commit succeeds once
 // the server is writable again.
 func TestCommitIsRetryableOnAReadOnlyServer(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, server)
@@ -151,6 +154,7 @@ func TestErrorsAndLogsNeverQuoteTheDSN(t *testing.T) {
 }
 
 func TestRotatedPasswordIsUsedWithoutARestart(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)
@@ -174,6 +178,7 @@ func TestRotatedPasswordIsUsedWithoutARestart(t *testing.T) {
 }
 
 func TestDriverOverridesDSNSettings(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)
@@ -192,6 +197,7 @@ func TestDriverOverridesDSNSettings(t *testing.T) {
 // In gbk, the last byte of U+20BF and the backslash that escapes a quote form one character, which
 // would let an argument end its string.
 func TestDSNCharacterSetCannotBreakQuoting(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)

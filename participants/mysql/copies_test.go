@@ -8,9 +8,11 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestEmptyMarkerTablesCanBeRegistered(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	original := db.registered(t, db.server.DSN(db.database), "")
@@ -45,6 +47,7 @@ func TestEmptyMarkerTablesCanBeRegistered(t *testing.T) {
 }
 
 func TestPrivilegedRegistrationWritesNothingOnAReadOnlyServer(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	r := db.registered(t, db.server.DSN(db.database), "")

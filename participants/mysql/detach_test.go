@@ -21,6 +21,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -28,6 +29,7 @@ import (
 // sessions stay open, disconnect or are killed. MariaDB is known to acknowledge some such commits
 // without performing them (R7, R9).
 func TestBranchesOfAnotherNodeEndAsAcknowledged(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	const callers = 25
 	const each = 40
@@ -146,6 +148,7 @@ func audit(t *testing.T, b *testDatabase, committed int) {
 // A restarted server reuses connection IDs. The driver must neither kill their new users nor wait
 // for them.
 func TestReusedConnectionIDsAreNotKilledAfterARestart(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, server)
@@ -202,6 +205,7 @@ func TestReusedConnectionIDsAreNotKilledAfterARestart(t *testing.T) {
 // The fault itself is a race in the server, so the test builds the state that it leaves: an
 // uncommitted marker row whose owner is gone, in a transaction that XA RECOVER does not list.
 func TestLostBranchCommitsAfterARestart(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	if databases.MySQLOrMariaDB() == databases.MySQL {
 		t.Skip("MySQL loses no branch whose prepare was answered")
@@ -266,6 +270,7 @@ func goneOwner(t *testing.T, p *participant) string {
 // The connection breaks before or after the server receives a query. An interrupted prepare can be
 // aborted, and an interrupted commit can be retried.
 func TestBranchEndsAfterALostConnection(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)

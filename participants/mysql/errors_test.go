@@ -6,9 +6,11 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestFullTableIsRetryable(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	settings := map[string]string{"innodb_data_file_path": "ibdata1:12M:autoextend:max:16M", "innodb_file_per_table": "OFF"}
 	insert := "INSERT INTO document VALUES (REPEAT('x', 3000000))"
@@ -34,6 +36,7 @@ func TestFullTableIsRetryable(t *testing.T) {
 }
 
 func TestTransactionBeyondTheBinaryLogCacheIsRetryable(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := newTestDatabase(t, databases.PrimaryForTest(t, databases.MySQLOrMariaDB(), databases.Options{
 		Settings: map[string]string{"max_binlog_cache_size": "64K", "binlog_format": "ROW"},
@@ -46,6 +49,7 @@ func TestTransactionBeyondTheBinaryLogCacheIsRetryable(t *testing.T) {
 }
 
 func TestNewDefaultRoleTakesEffect(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	b.exec(t, "CREATE USER app")

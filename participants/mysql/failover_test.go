@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -53,6 +54,7 @@ func wantStatuses(t *testing.T, p *participant, branches []participants.Branch, 
 
 // The steps share one pair of servers, because starting them takes most of the time.
 func TestReplicatedDatabase(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	primary := databases.PrimaryForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, primary)
@@ -336,6 +338,7 @@ func TestTransactionListOmitsItsReader(t *testing.T) {
 }
 
 func TestADumpThatIsStillLoadingIsRecognized(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := b.open(t, "")

@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func fitnessError(t *testing.T, p *participant) error {
@@ -51,6 +52,7 @@ func refusalOf(t *testing.T, r participants.Registration) string {
 }
 
 func TestBackupToolIsNotAReplica(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	primary := databases.PrimaryForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, primary)
@@ -64,6 +66,7 @@ func TestBackupToolIsNotAReplica(t *testing.T) {
 }
 
 func TestServersThatReplicateFromEachOtherKeepWorking(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	primary := databases.PrimaryForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, primary)
@@ -78,6 +81,7 @@ func TestServersThatReplicateFromEachOtherKeepWorking(t *testing.T) {
 }
 
 func TestSnapshotAfterRegistrationHasNoPreparedBranch(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.PrimaryForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, server)

@@ -5,12 +5,14 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // Holders lists another client's session that blocks a branch, with the statement that kills it. It
 // omits decree's sessions that hold prepared branches.
 
 func TestHoldersListsBlockingSessions(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := b.open(t, shortLocks)

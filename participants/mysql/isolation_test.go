@@ -9,9 +9,11 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestBranchesRunAtTheServersIsolationLevel(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	variable := map[bool]string{true: "transaction_isolation", false: "tx_isolation"}[b.isMySQL()]
@@ -46,6 +48,7 @@ func TestBranchesRunAtTheServersIsolationLevel(t *testing.T) {
 
 // Every wait in this test would last until its call times out.
 func TestPreparedBranchLocksNoOtherRowOfTheMarkerTables(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for _, level := range []string{"repeatable read", "serializable"} {
 		b := sharedDatabase(t)

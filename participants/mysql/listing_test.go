@@ -8,6 +8,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // This load crashes MySQL if branches are committed on the sessions that run them (see takeToEnd).
@@ -65,6 +66,7 @@ func TestServerSurvivesXARecoverDuringCommits(t *testing.T) {
 }
 
 func TestBranchesAreEndedOnSessionsThatNeverRanOne(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for _, size := range []int{1, 2, 100} {
 		t.Run(fmt.Sprint("max_connections=", size), func(t *testing.T) {

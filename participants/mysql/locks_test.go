@@ -10,6 +10,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // startPrepare prepares a branch in the background. An error arrives as the reason of an empty vote.
@@ -51,6 +52,7 @@ func (b *testDatabase) asNewUser(t testing.TB, connections int) participants.Reg
 }
 
 func TestLockWaitsAreReportedAndEndWithAbort(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for _, limit := range []int{0, 5} {
 		t.Run(fmt.Sprint("connection limit ", limit), func(t *testing.T) {
@@ -134,6 +136,7 @@ func TestMetadataLockIsALockWaitAndSlownessIsNot(t *testing.T) {
 }
 
 func TestBranchesWaitForConnections(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for _, limit := range []int{2, 5} {
 		t.Run(fmt.Sprint(limit), func(t *testing.T) {

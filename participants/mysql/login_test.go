@@ -9,6 +9,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -83,6 +84,7 @@ func (a *lockingAccount) survey(warns bool) {
 }
 
 func TestLateDSNFindsTheAccountUnlocked(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	a := newLockingAccount(t)
 	a.setPassword("new")
@@ -101,6 +103,7 @@ func TestLateDSNFindsTheAccountUnlocked(t *testing.T) {
 }
 
 func TestEarlyDSNWorksOnceThePasswordIsSet(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	a := newLockingAccount(t)
 	a.setDSN("new")
@@ -110,6 +113,7 @@ func TestEarlyDSNWorksOnceThePasswordIsSet(t *testing.T) {
 }
 
 func TestPasswordThatIsSetBackWorks(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	a := newLockingAccount(t)
 	a.setPassword("new")

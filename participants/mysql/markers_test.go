@@ -7,9 +7,11 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestMarkersListFinishedBranchesNewestFirst(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := b.open(t, "")
@@ -61,6 +63,7 @@ func TestMarkersListFinishedBranchesNewestFirst(t *testing.T) {
 }
 
 func TestCommitWithKeepFenceLeavesTheOldLeaderWorking(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	old, restored := b.open(t, ""), b.open(t, "")

@@ -7,11 +7,13 @@ import (
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 // The steps share a server of their own, because a backup locks all of its databases.
 func TestLockTimeoutCoversMetadataLocks(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	p, admin := b.open(t, shortLocks), b.application(t)

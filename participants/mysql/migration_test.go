@@ -3,10 +3,13 @@ package mysql
 import (
 	"strings"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // The reset after each branch leaves a session with no plans, so the driver needs no new one.
 func TestBranchesCommitAfterMigrations(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	run := func(statements string) {

@@ -11,9 +11,11 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestWritesToNontransactionalTablesAreRejected(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	// Savepoints are in the binary log, too.
 	settings := map[string]string{"log_bin": "binlog", "server_id": "1", "sync_binlog": "1", "binlog_format": "MIXED"}
@@ -107,6 +109,7 @@ func TestFirstBranchIsRefusedBeforeItsTriggerWrites(t *testing.T) {
 }
 
 func TestAcceptedNontransactionalTableCanBeWritten(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := journalDatabase(t)
 	p := b.open(t, rawSQL+`, "accept": ["nontransactional-table:journal"]`)
@@ -120,6 +123,7 @@ func TestAcceptedNontransactionalTableCanBeWritten(t *testing.T) {
 }
 
 func TestNontransactionalTableIsNoticedAfterRegistration(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE journal (line TEXT)")
@@ -136,6 +140,7 @@ func TestNontransactionalTableIsNoticedAfterRegistration(t *testing.T) {
 }
 
 func TestTriggerThatWritesToAnInvisibleTableIsChecked(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	b.exec(t, "CREATE DATABASE audit")
@@ -206,6 +211,7 @@ func TestActionsOf(t *testing.T) {
 
 // A catalogue statement may name a non-transactional table as long as it does not modify it.
 func TestCatalogueMayOnlyReadNontransactionalTables(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)

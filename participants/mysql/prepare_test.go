@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 const rawSQL = `, "raw_sql": true`
@@ -26,6 +27,7 @@ func newRawDatabase(t testing.TB) (*testDatabase, *participant) {
 
 // Each of these votes no with a reason, has no effect, and leaves the connection usable (R8).
 func TestInvalidStatementsVoteNoWithAReason(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "CREATE PROCEDURE sneak() BEGIN INSERT INTO counter VALUES ('sneak', 1); COMMIT; END")
@@ -214,6 +216,7 @@ func TestArgumentsFollowAnAlteredColumn(t *testing.T) {
 
 // Text is stored exactly or rejected, even on a server that would substitute question marks.
 func TestTextIsStoredExactlyOrRejected(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Settings: map[string]string{"sql_mode": "", "character_set_server": "latin1"}})
 	b := newTestDatabase(t, server)
@@ -247,6 +250,7 @@ func TestTextIsStoredExactlyOrRejected(t *testing.T) {
 // After the server has rolled back an attempt, a duplicate may prepare under the same XID and vote
 // yes. The first attempt's cleanup must not roll that back (R7).
 func TestUndoDoesNotRollBackAPreparedDuplicate(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := b.open(t, "")

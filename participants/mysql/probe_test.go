@@ -12,9 +12,11 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestIdentityIsStableAndUniquePerDatabase(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := borrowServer(t)
 	b, other := newTestDatabase(t, server), newTestDatabase(t, server)
@@ -66,6 +68,7 @@ func mustBeUnfit(t *testing.T, r participants.Registration, words ...string) {
 }
 
 func TestProbeRejectsUnsafeServerSettings(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Settings: map[string]string{
 		"log_bin": "binlog", "server_id": "1", "binlog_format": "STATEMENT", "sync_binlog": "0",
@@ -100,6 +103,7 @@ func TestProbeRejectsUnsafeServerSettings(t *testing.T) {
 }
 
 func TestWritableReplicaIsUnsafeUntilItIsPromoted(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	source, err := net.Listen("tcp", "127.0.0.1:0") // the replica waits for its greeting
 	if err != nil {
@@ -126,6 +130,7 @@ func TestWritableReplicaIsUnsafeUntilItIsPromoted(t *testing.T) {
 }
 
 func TestProbeSuggestsSQLForMissingTablesAndPrivileges(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func (b *testDatabase) execAll(t testing.TB, queries ...string) {
@@ -52,6 +53,7 @@ func wantObstacle(t testing.TB, p *participant, want string) {
 }
 
 func TestOrdinarySchemasQualify(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.execAll(t,
@@ -96,6 +98,7 @@ func (b *testDatabase) dsnWith(parameter string) string {
 }
 
 func TestObstaclesInTheDatabase(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.execAll(t,
@@ -161,6 +164,7 @@ func TestSecondCascadeToAVersionedRowRunsAlone(t *testing.T) {
 
 // The server reports a call of an unknown function as a missing routine, and any other mistake differently.
 func TestSafeFunctionsAreBuiltIn(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	own := map[bool]*server{true: &mysqlServer, false: &mariadbServer}[db.isMySQL()]
@@ -258,6 +262,7 @@ func TestPassBehindSchemaChangeIsBlockedOrSeesTheChange(t *testing.T) {
 }
 
 func TestTriggerAddedUnderLoadNeverRunsInABatch(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.execAll(t, "CREATE TABLE fired (n INT) ENGINE = MyISAM", "INSERT INTO counter VALUES ('0', 0), ('1', 0), ('2', 0)") // A rollback leaves its rows.

@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var manyBranches = flag.Int("branches", 288, "how many branches TestDecisionsHoldUnderRandomFaults has")
@@ -28,6 +29,7 @@ const branchesOfOneRun = 5000
 // cancelled calls, randomly killed sessions and a server crash. In the end, the tables must match
 // the acknowledged decisions (R8, R10).
 func TestDecisionsHoldUnderRandomFaults(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	const callers = 24
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})

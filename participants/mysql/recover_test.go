@@ -2,12 +2,15 @@ package mysql
 
 import (
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // Leftovers lists another cluster's prepared branches with the statement that rolls each back, and
 // a lock timeout mentions them.
 
 func TestLeftoversOfAnotherClusterAreListed(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	before := b.open(t, shortLocks)

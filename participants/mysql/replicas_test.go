@@ -10,6 +10,7 @@ import (
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // checkVotesWaitForReplica needs semi-synchronous replication without a timeout.
@@ -52,6 +53,7 @@ func checkVotesWaitForReplica(t *testing.T, b *testDatabase, p *participant, rep
 }
 
 func TestCheckSuspectsReplicasAfterAMariaDBCrash(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	primary := databases.PrimaryForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, primary)

@@ -22,6 +22,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // traces selects the session state that a branch could change.
@@ -54,6 +55,7 @@ END`
 // The session is reset after a commit, a no vote and a read-only vote, with and without TLS and
 // compression.
 func TestSessionsAreResetAfterEachBranch(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{Settings: certificate(t)})
 	b := newTestDatabase(t, server)
@@ -171,6 +173,7 @@ func certificate(t *testing.T) map[string]string {
 // Users' statements run under the server's sql_mode, so the driver's own must work under every
 // mode.
 func TestStatementsFollowTheServerSQLMode(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
 	b := newTestDatabase(t, server)

@@ -8,6 +8,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests check that results are encoded without loss, survive repeated prepares and crashes,
@@ -112,6 +113,7 @@ func (b *testDatabase) endAll(t testing.TB, p *participant) {
 
 // AUTO_INCREMENT gives each run a new ID, so an unchanged result must have been stored.
 func TestRepeatedPrepareReturnsTheSameResult(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	b.exec(t, "CREATE TABLE orders (id INT AUTO_INCREMENT PRIMARY KEY, item TEXT)")
@@ -152,6 +154,7 @@ func TestRepeatedPrepareReturnsTheSameResult(t *testing.T) {
 }
 
 func TestOnlyTransientFailuresAreRetryable(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE PROCEDURE race() SIGNAL SQLSTATE '40001' SET MESSAGE_TEXT = 'somebody was faster'")

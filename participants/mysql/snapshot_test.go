@@ -10,6 +10,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func query(sql string) string { return fmt.Sprintf(`{"sql": %q, "returns": "r"}`, sql) }
@@ -136,6 +137,7 @@ func TestReadIsRejectedWithTheReason(t *testing.T) {
 }
 
 func TestReadChecksStoredFunctions(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "CREATE TABLE plain (n INT) ENGINE=MEMORY")
@@ -195,6 +197,7 @@ func checkReads(t *testing.T, p *participant, reasons map[string]string) {
 }
 
 func TestReadChecksViews(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b, p := newRawDatabase(t)
 	other := newTestDatabase(t, b.server)
@@ -263,6 +266,7 @@ func (*withNeighbor) PrimaryState(context.Context, string) participants.PrimaryS
 }
 
 func TestReadOfAnotherParticipantsDatabaseIsRejected(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	shop, unregistered := newTestDatabase(t, b.server), newTestDatabase(t, b.server)
@@ -381,6 +385,7 @@ func TestReadYieldsAtTheConnectionLimit(t *testing.T) {
 }
 
 func TestTemporaryReadFailuresAreRetryable(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := b.open(t, `, "raw_sql": true`+shortLocks)

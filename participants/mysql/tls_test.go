@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/certs"
 )
 
@@ -109,6 +110,7 @@ func managedDatabase(t *testing.T) (db *testDatabase, dir string, port int) {
 }
 
 func TestTLSOptionsWorkInEveryDSNForm(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db, dir, port := managedDatabase(t)
 	check := func(host, parameters, wantError string) {
@@ -150,6 +152,7 @@ func TestTLSOptionsWorkInEveryDSNForm(t *testing.T) {
 }
 
 func TestDSNWithoutAModeUsesTLSIfTheServerOffersIt(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	cipher := func(db *testDatabase, port int) string {
 		p := db.openAt(t, db.server.DSNAt(fmt.Sprintf("127.0.0.1:%d", port), db.database), rawSQL)
@@ -170,6 +173,7 @@ func TestDSNWithoutAModeUsesTLSIfTheServerOffersIt(t *testing.T) {
 }
 
 func TestOpenParticipantUsesRenewedFilesAndTokens(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db, dir, port := managedDatabase(t)
 	dsn := func(password string) string {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var valuesSeed = flag.Uint64("values-seed", testseed.Get(), "seed of TestValuesSurviveARoundTrip")
@@ -125,6 +126,7 @@ func randomColumns(r *rand.Rand) []randomColumn {
 }
 
 func TestValuesSurviveARoundTrip(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	seed := *valuesSeed
 	b := sharedDatabase(t)
@@ -214,6 +216,7 @@ func TestArgumentsAreExact(t *testing.T) {
 }
 
 func TestBinaryArgumentNeedsAType(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE k (hidden INT INVISIBLE, name VARCHAR(20), b VARBINARY(20))")

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/statements"
 )
 
@@ -82,6 +83,7 @@ func TestLaterMemberChangesOnlyItsOwnRow(t *testing.T) {
 }
 
 func TestStatementThatCouldWaitForTheAutoIncLockRunsAlone(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	if db.isMySQL() { // It batches no insert.
@@ -100,6 +102,7 @@ func TestStatementThatCouldWaitForTheAutoIncLockRunsAlone(t *testing.T) {
 }
 
 func TestLaterMemberThatNeedsItsOwnRoundTripIsBlocked(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(t, "CREATE TABLE floats (f FLOAT)")

@@ -17,6 +17,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func sound(s *testResource, f *Fake) participants.Participant { return reader{f, s} }
@@ -290,6 +291,7 @@ const mutantVariable = "PARTICIPANTTEST_MUTANT"
 // TestSuiteCatchesBrokenParticipants runs the suite over each broken participant, in a process of
 // its own because a failure is what is wanted there.
 func TestSuiteCatchesBrokenParticipants(t *testing.T) {
+	tier.From(t, tier.CI)
 	if name := os.Getenv(mutantVariable); name != "" {
 		runMutant(t, name)
 		return

@@ -13,6 +13,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var valuesSeed = flag.Uint64("values-seed", testseed.Get(), "the seed of TestValuesSurviveARoundTrip")
@@ -102,6 +103,7 @@ func columnTypes(r *rand.Rand) []columnType {
 // Each value is written by a request, returned, and written back: alone, in an array as the server
 // formats it, and in a JSON list. The server compares the stored rows.
 func TestValuesSurviveARoundTrip(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	seed := *valuesSeed
 	t.Logf("repeat with -values-seed=%d", seed)
@@ -160,6 +162,7 @@ func TestValuesSurviveARoundTrip(t *testing.T) {
 }
 
 func TestArgumentsDependOnTheParameterType(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(`CREATE DOMAIN blob AS bytea; CREATE DOMAIN blobs AS blob[]; CREATE DOMAIN album AS blobs`)
@@ -207,6 +210,7 @@ func TestArgumentsDependOnTheParameterType(t *testing.T) {
 }
 
 func TestArgumentsFollowAnAlteredColumn(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE v (v text)")
@@ -235,6 +239,7 @@ func TestArgumentsFollowAnAlteredColumn(t *testing.T) {
 }
 
 func TestBinaryParameterOfTheCatalogueNeedsAType(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("CREATE DOMAIN digest AS bytea; CREATE TABLE v (name text, photo text, sum text)")
@@ -258,6 +263,7 @@ func TestBinaryParameterOfTheCatalogueNeedsAType(t *testing.T) {
 }
 
 func TestFloatsAreNotRoundedByTheDatabasesSetting(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("ALTER DATABASE " + b.database + " SET extra_float_digits = 0")
@@ -271,6 +277,7 @@ func TestFloatsAreNotRoundedByTheDatabasesSetting(t *testing.T) {
 }
 
 func TestGuardsTakeNoRoundTrip(t *testing.T) {
+	tier.From(t, tier.CI)
 	// This test is not parallel, because a slow background inspection would be counted.
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))

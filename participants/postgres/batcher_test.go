@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sqldriver"
 	"github.com/decree-tx/decree/participants/statements"
 )
@@ -77,6 +78,7 @@ func wantFailed(t testing.TB, p *participant, failed []int, payloads ...[]byte) 
 const returnCount = `"count": {"sql": "SELECT n FROM counter WHERE name = $1", "params": ["name"], "returns": "r"}`
 
 func TestBatchCommitsMembersInOrder(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.batcher(returnCount)
@@ -99,6 +101,7 @@ func TestBatchCommitsMembersInOrder(t *testing.T) {
 }
 
 func TestPassFindsEveryFailureAndLeavesNothing(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec("INSERT INTO counter VALUES ('a', 1000)")
@@ -123,6 +126,7 @@ func TestPassFindsEveryFailureAndLeavesNothing(t *testing.T) {
 }
 
 func TestMemberCallsWaitForThePreparedBatch(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.batcher("")
@@ -161,6 +165,7 @@ func TestMemberCallsWaitForThePreparedBatch(t *testing.T) {
 }
 
 func TestBatchIsNotPreparedIfAMemberMustNotRun(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.batcher("")
@@ -188,6 +193,7 @@ func TestBatchIsNotPreparedIfAMemberMustNotRun(t *testing.T) {
 }
 
 func TestIdlePassIsEndedByAnAbortOrANewEpoch(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	r := db.batchRole("CREATE ROLE $role_group ROLE $role; ALTER ROLE $role SET role = $role_group", "")
@@ -220,6 +226,7 @@ func TestIdlePassIsEndedByAnAbortOrANewEpoch(t *testing.T) {
 }
 
 func TestCancelledOrDisconnectedBatchIsNotRepeated(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.batcher(`"sleep": {"sql": "SELECT pg_sleep(600)"}`)
@@ -249,6 +256,7 @@ func TestCancelledOrDisconnectedBatchIsNotRepeated(t *testing.T) {
 }
 
 func TestBatchNeedsStandbysAndAPreparedSlot(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"max_prepared_transactions": "1"}}))
 	p := db.batcher("")
@@ -287,6 +295,7 @@ func TestBatchSettingTraits(t *testing.T) {
 }
 
 func TestBatchesFollowTheSettingsAndTheIsolationLevel(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	entries := map[string]statements.Entry{"alone": {SQL: "SELECT 1", Batch: new(false)}, "harmless": {SQL: "SELECT clock_timestamp() AS now"}}

@@ -1,6 +1,10 @@
 package postgres
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
+)
 
 // These tests check that a cached statement behaves like one that is parsed for each branch.
 
@@ -62,6 +66,7 @@ func TestNowLiteralIsEvaluatedForEachBranch(t *testing.T) {
 
 // "make" has no checked form, because its rule does not support RETURNING. "add" has one.
 func TestExpectRowsIsEnforcedWithAndWithoutACheckedForm(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(`CREATE VIEW counters AS SELECT name FROM counter;

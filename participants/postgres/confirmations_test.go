@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // inOneGroup starts the calls in order while no query can run. It then calls meanwhile, and waits for the calls.
@@ -48,6 +49,7 @@ func prepareMarked(t *testing.T, db *testDatabase, p *participant) participants.
 }
 
 func TestGroupConfirmsOnlyMarkedBranchesThatItCanEnd(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db, otherDB := sharedDatabase(t), sharedDatabase(t)
 	admin, role := db.participant(), "group_"+db.database

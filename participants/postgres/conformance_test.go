@@ -11,9 +11,11 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestConformance(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
 	registered := b.registered(shortLocks())

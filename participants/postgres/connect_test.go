@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/participanttest/transcript"
 )
 
@@ -88,6 +89,7 @@ func wantNoOutcome(t testing.TB, p participants.Participant, b participants.Bran
 
 // A branch that is missing from another database says nothing about its outcome (R9).
 func TestWrongDatabaseReportsNoOutcome(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b, twin := sharedDatabase(t), sharedDatabase(t)
 	twin.registered(nil) // it has marker tables, and they are empty
@@ -115,6 +117,7 @@ func TestWrongDatabaseReportsNoOutcome(t *testing.T) {
 
 // A standby has the primary's identity but may not have the branch yet, so it proves nothing either (R9).
 func TestStandbyReportsNoOutcome(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"hot_standby": "on"}})
 	b := newTestDatabase(t, server)
@@ -149,6 +152,7 @@ func TestStandbyReportsNoOutcome(t *testing.T) {
 }
 
 func TestReadOnlyDatabaseReportsNoOutcome(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)
@@ -166,6 +170,7 @@ func TestReadOnlyDatabaseReportsNoOutcome(t *testing.T) {
 }
 
 func TestReconnectsAfterAServerCrash(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
@@ -191,6 +196,7 @@ func TestReconnectsAfterAServerCrash(t *testing.T) {
 
 // The branch stays prepared, and the error names the fix.
 func TestFinishingAsTheWrongRoleExplainsTheFix(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	role := "role_" + b.database
@@ -212,6 +218,7 @@ func TestFinishingAsTheWrongRoleExplainsTheFix(t *testing.T) {
 }
 
 func TestErrorsAndLogsNeverQuoteTheDSN(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
@@ -282,6 +289,7 @@ func requirePasswords(b *testDatabase) {
 }
 
 func TestRotatedPasswordIsUsedWithoutARestart(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
@@ -321,6 +329,7 @@ func TestPoolerIsRejected(t *testing.T) {
 // Connection attempts that hang must time out and free their pool slots, so that the commit is delivered once
 // the server responds again (R10, R14).
 func TestHungConnectsDoNotExhaustThePool(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)
@@ -358,6 +367,7 @@ func TestHungConnectsDoNotExhaustThePool(t *testing.T) {
 // A restored copy has a new identity but keeps the marker rows. A commit that is in the copy succeeds, one that
 // is missing is a heuristic abort (R9), and an abort succeeds.
 func TestRestoredDatabaseReportsOutcomesFromItsMarkerRows(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	lost := b.registered(nil)

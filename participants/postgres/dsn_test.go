@@ -4,6 +4,8 @@ import (
 	"crypto/tls"
 	"strings"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests check that a connection string that psql accepts either works or is rejected with the parameter's
@@ -35,6 +37,7 @@ var libpq = []struct{ name, value, refused string }{
 }
 
 func TestLibpqParametersWorkOrAreRejectedByName(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	for _, p := range libpq {

@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // refusedBranch is neither a constraint violation nor a conflict that a library retries.
@@ -124,6 +125,7 @@ func TestBranchSQLWorksWithTheApplicationsCursors(t *testing.T) {
 }
 
 func TestBranchSQLFailsOnMistakes(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.participant()
@@ -249,6 +251,7 @@ func TestBranchWithoutMarkerIsNeverMistakenForRolledBack(t *testing.T) {
 }
 
 func TestAbortLetsTheApplicationRollBackBeforeItIsDisconnected(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := mustOpen(t, db.registered(nil))
@@ -281,6 +284,7 @@ func TestAbortLetsTheApplicationRollBackBeforeItIsDisconnected(t *testing.T) {
 }
 
 func TestTemplateAppliesOptionsAndDiscards(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.participant()
@@ -319,6 +323,7 @@ func TestTemplateAppliesOptionsAndDiscards(t *testing.T) {
 }
 
 func TestBranchSQLAcceptsAnyDatabaseName(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	odd := db.database + "%?:{txid}é"

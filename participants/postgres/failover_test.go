@@ -79,6 +79,7 @@ func wantCommits(t *testing.T, p *participant, branches []participants.Branch, w
 }
 
 func TestPromotedStandbyReplacesARunningPrimaryOnceThatIsReadOnly(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	old, next := replicatedDatabase(t)
 	both := asLogin(databases.MultiHostDSN(old.database, old.server, next.server), "app")
@@ -234,6 +235,7 @@ func TestCheckCommitsDuringTheCommits(t *testing.T) {
 }
 
 func TestMissingStandbyIsNamed(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db, standby := replicatedDatabase(t)
 	r := registrationOf(t, asLogin(db.server.DSN(db.database), "app"), map[string]any{"max_connections": minConnections})

@@ -9,12 +9,14 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // Rows before the horizon are deleted in batches, one round after the horizon was stored. Newer rows, other
 // clusters' rows and prepared branches stay. A branch whose row was deleted still cannot be prepared again
 // (R11).
 func TestRowsBeforeTheHorizonAreDeleted(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)
@@ -98,6 +100,7 @@ func TestStoredFenceRejectsAStaleEpoch(t *testing.T) {
 
 // A restore adds the primary keys last, and waits for the prepared branches before each of them.
 func TestBranchesFinishWhileTheFenceHasNoPrimaryKey(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)
@@ -135,6 +138,7 @@ func TestBranchesFinishWhileTheFenceHasNoPrimaryKey(t *testing.T) {
 }
 
 func TestCommitWithANewHorizonDoesNotWaitForARebuildOfTheFence(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := b.participant()

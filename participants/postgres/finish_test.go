@@ -6,11 +6,13 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // An abort terminates a prepare that is blocked on a lock, even one from another node, and no prepare succeeds
 // afterwards (R8).
 func TestAbortTerminatesARunningPrepare(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)
@@ -71,6 +73,7 @@ func TestBlockedPreparesLeaveConnectionsForCommits(t *testing.T) {
 // Each call takes effect exactly once, whether the connection is cut before or after the server receives the
 // statement.
 func TestCallsAreRetriedAfterALostConnection(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for _, arrives := range []bool{false, true} {
 		for words, call := range map[string]func(t *testing.T, p *participant, br participants.Branch){

@@ -11,6 +11,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func fitnessError(t *testing.T, p *participant) error {
@@ -50,6 +51,7 @@ func refusalOf(t *testing.T, r participants.Registration) string {
 }
 
 func TestAsynchronousStandbyStopsPreparesOnlyIfDecreeWouldFollowIt(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := newTestDatabase(t, databases.PrimaryForTest(t, databases.Postgres, databases.Options{}))
 	db.registered(nil)
@@ -88,6 +90,7 @@ func TestAsynchronousStandbyStopsPreparesOnlyIfDecreeWouldFollowIt(t *testing.T)
 }
 
 func TestSettingsThatChangeAfterRegistrationAreFound(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
 	r := db.registered(nil)

@@ -14,6 +14,7 @@ import (
 )
 
 func TestAPromotedSpareDoesNotReplaceAPrimaryWithASynchronousStandby(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	primary, standby := replicatedDatabase(t)
 	spare := databases.ReplicaForTest(t, primary.server, databases.Options{})
@@ -49,6 +50,7 @@ func TestAPromotedSpareDoesNotReplaceAPrimaryWithASynchronousStandby(t *testing.
 }
 
 func TestPrepareThatHangsAtAReplacedPrimaryMovesToTheNewOne(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	old, next := replicatedDatabase(t)
 	cascaded := databases.ReplicaForTest(t, old.server, databases.Options{})
@@ -117,6 +119,7 @@ func TestACutOverWaitsUntilTheSubscriptionIsDisabled(t *testing.T) {
 }
 
 func TestASwitchoverIsFollowedAlthoughConnectionsStayOpen(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	old, next := replicatedDatabase(t)
 	p := mustOpen(t, old.registered(map[string]any{"accept": []string{sqldriver.AsyncStandby}}))

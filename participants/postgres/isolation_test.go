@@ -6,9 +6,11 @@ import (
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestRegistrationRefusesWritersThatAreNotSerializable(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
 	db.registered(nil)

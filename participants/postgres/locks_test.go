@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // startPrepare prepares a branch in the background. An error arrives as the reason of an empty vote.
@@ -60,6 +61,7 @@ func (b *testDatabase) asNewRole(setup string) participants.Registration {
 }
 
 func TestLockWaitsAreReportedAndEndWithAbort(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for name, setup := range map[string]string{
 		"plain role":       "",
@@ -147,6 +149,7 @@ func TestLockWaitsNameTheBlockersOfADeadlock(t *testing.T) {
 }
 
 func TestBranchesWaitForConnections(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for name, setup := range map[string]string{
 		"role":     "ALTER ROLE $role CONNECTION LIMIT 5",
@@ -177,6 +180,7 @@ func TestBranchesWaitForConnections(t *testing.T) {
 }
 
 func TestBranchesWaitForPreparedTransactionSlots(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"max_prepared_transactions": "1"}})
 	p := mustOpen(t, newTestDatabase(t, server).registered(map[string]any{"lock_timeout": "1m"}))

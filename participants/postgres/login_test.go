@@ -8,6 +8,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -28,6 +29,7 @@ func openAsApp(t *testing.T, settings map[string]string) (b *testDatabase, p *pa
 }
 
 func TestRejectedPasswordIsNotRepeatedWhilePaymentsGoOn(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b, p, setDSN := openAsApp(t, map[string]string{"credcheck.max_auth_failure": "3"}) // Without the extension, it is only a setting.
 	b.exec("ALTER ROLE app PASSWORD 'new'")
@@ -59,6 +61,7 @@ func TestRejectedPasswordIsNotRepeatedWhilePaymentsGoOn(t *testing.T) {
 }
 
 func TestPasswordThatIsSetBackWorks(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b, p, _ := openAsApp(t, nil)
 	b.exec("ALTER ROLE app PASSWORD 'new'; SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'")
@@ -68,6 +71,7 @@ func TestPasswordThatIsSetBackWorks(t *testing.T) {
 }
 
 func TestRefusalThatIsNoFailedLoginCausesNoDelay(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b, p, _ := openAsApp(t, nil)
 	b.exec("ALTER ROLE app NOLOGIN")

@@ -7,11 +7,13 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 // VACUUM FULL would wait for such a lock, and every new connection would queue behind it.
 func TestPreparedBranchesLockNoSystemCatalog(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	conn := db.connect()
@@ -71,6 +73,7 @@ func TestPreparedBranchesLockNoSystemCatalog(t *testing.T) {
 
 // A new leader has no connection yet, and after a failover every new connection looks for the primary's mark in decree_branch.
 func TestNewLeaderFinishesBranchesWhileARebuildWaitsForTheMarkerTable(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	r := db.registered(nil)

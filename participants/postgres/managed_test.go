@@ -76,6 +76,7 @@ func TestFailoverIsDetectedWithoutTheWALFunctions(t *testing.T) {
 }
 
 func TestRotatingTokenIsSentAsACleartextPasswordOverTLS(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	options := onFreePort(t)
 	db := newTestDatabase(t, databases.ForTest(t, databases.Postgres, options))

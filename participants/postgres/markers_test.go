@@ -7,9 +7,11 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestMarkersListFinishedBranchesNewestFirst(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(nil))

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -46,6 +47,7 @@ func TestAnOpenSessionSeesThatItsDatabaseWasClosedToWrites(t *testing.T) {
 }
 
 func TestACopyIsRecognizedOnlyOnceItIsLoaded(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p, ctx := db.participant(), callContext(t)

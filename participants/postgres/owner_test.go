@@ -3,9 +3,12 @@ package postgres
 import (
 	"strings"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestRotatedLoginFinishesBranches(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	// In each case, @old prepares and @new finishes. Both have their privileges from @group.
 	for name, c := range map[string]struct{ setUp, advice string }{

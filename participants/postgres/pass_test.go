@@ -11,6 +11,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func callOf(name string, args ...any) call { return call{name, args} }
@@ -27,6 +28,7 @@ func (b *testDatabase) batchRole(setup, more string) participants.Registration {
 }
 
 func TestEachMemberHasTheDeclaredConstraintModes(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec("CREATE TABLE strict (name text); ALTER TABLE owed DROP CONSTRAINT owed_name_fkey")
@@ -48,6 +50,7 @@ func TestEachMemberHasTheDeclaredConstraintModes(t *testing.T) {
 }
 
 func TestShortDeadlockTimeoutRulesOutBatches(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec("ALTER DATABASE " + db.database + " SET deadlock_timeout = '20ms'")
@@ -61,6 +64,7 @@ func TestShortDeadlockTimeoutRulesOutBatches(t *testing.T) {
 
 // The first attempt would sleep for ten minutes, and the second not at all.
 func TestPassStartsAgainBeforeOthersLookForADeadlock(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec("CREATE SEQUENCE attempts")
@@ -73,6 +77,7 @@ func TestPassStartsAgainBeforeOthersLookForADeadlock(t *testing.T) {
 
 // The waiting session could be in a cycle with the pass through a third one, so it need not wait for the pass itself.
 func TestQuietPeriodEndsBeforeAnEarlierWaiterLooksForADeadlock(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec("ALTER DATABASE " + db.database + " SET deadlock_timeout = '1h'")
@@ -96,6 +101,7 @@ func TestQuietPeriodEndsBeforeAnEarlierWaiterLooksForADeadlock(t *testing.T) {
 }
 
 func TestPassNoticesChangedTypes(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec("CREATE TABLE item (v int)")
@@ -125,6 +131,7 @@ func TestPassNoticesChangedTypes(t *testing.T) {
 }
 
 func TestPassTakesOneRoundTripDespiteWrongCounts(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	// The server is the test's own, because DDL in other databases can make it repeat a proof.
 	db := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"autovacuum": "off", "deadlock_timeout": "1h"}}))
@@ -147,6 +154,7 @@ func TestPassTakesOneRoundTripDespiteWrongCounts(t *testing.T) {
 }
 
 func TestLockTimeoutEndsThePass(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.batcher("")

@@ -9,6 +9,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 const (
@@ -74,6 +75,7 @@ func payOnSeveralSessions(t *testing.T, db *testDatabase, p *participant) {
 }
 
 func TestPaymentsCommitAfterAMigration(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		setup, migration string
@@ -112,6 +114,7 @@ func TestPaymentsCommitAfterAMigration(t *testing.T) {
 }
 
 func TestConcurrentPaymentsReplaceTheSessionsAtMostOnce(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(paymentTables + recreateTier + paymentTrigger(`DECLARE t tier := (SELECT 'gold'::text); BEGIN RETURN NEW; END`))
@@ -127,6 +130,7 @@ func TestConcurrentPaymentsReplaceTheSessionsAtMostOnce(t *testing.T) {
 }
 
 func TestOrdinaryRejectionsRunOnce(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(paymentTables + `ALTER TABLE payment ADD CHECK (cents <> 1);` + paymentTrigger(`BEGIN PERFORM nextval('runs');
@@ -143,6 +147,7 @@ func TestOrdinaryRejectionsRunOnce(t *testing.T) {
 }
 
 func TestBrokenFunctionIsRejectedWithoutReplacingSessions(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(paymentTables + paymentTrigger(`BEGIN PERFORM nextval('runs'); PERFORM NEW.missing; END`))
@@ -160,6 +165,7 @@ func TestBrokenFunctionIsRejectedWithoutReplacingSessions(t *testing.T) {
 }
 
 func TestFunctionThatFailsInEveryUsedSessionReplacesThemOnlySoOften(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(paymentTables + `CREATE FUNCTION positive(type text) RETURNS bool LANGUAGE plpgsql AS
@@ -176,6 +182,7 @@ func TestFunctionThatFailsInEveryUsedSessionReplacesThemOnlySoOften(t *testing.T
 }
 
 func TestOutdatedSessionIsReplacedAtTheConnectionLimitAndIsNoVerdictWithoutALogin(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
 	db.exec(paymentTables + paymentTrigger(checkCents))
@@ -204,6 +211,7 @@ func TestOutdatedSessionIsReplacedAtTheConnectionLimitAndIsNoVerdictWithoutALogi
 }
 
 func TestReadKeepsItsSnapshotOnANewSession(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(paymentTables + recreateTier + `INSERT INTO payment VALUES (1); CREATE FUNCTION total() RETURNS int STABLE LANGUAGE plpgsql AS

@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests cover Prepare beyond the conformance suite. The default lock timeout is longer than callTimeout,
@@ -22,6 +23,7 @@ func shortLocks() map[string]any { return map[string]any{"lock_timeout": "250ms"
 
 // A prepared branch's row is invisible, so a repeated prepare recognizes the branch by the lock on its digest.
 func TestRepeatedPrepareDoesNotWaitForItsOwnLocks(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(nil))
@@ -46,6 +48,7 @@ func TestRepeatedPrepareDoesNotWaitForItsOwnLocks(t *testing.T) {
 
 // A new driver still recognizes the digest of a prepared branch after a server crash.
 func TestDigestSurvivesCrash(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
@@ -68,6 +71,7 @@ func TestDigestSurvivesCrash(t *testing.T) {
 
 // A duplicate of a prepare that another node is still running waits for it. The statements take effect once.
 func TestConcurrentDuplicatePrepareWaitsForTheFirst(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for _, tc := range []struct {
 		name  string
@@ -120,6 +124,7 @@ func (b *testDatabase) awaitWaiting(like string) {
 }
 
 func TestAbortReasonOutsideTheDatabaseEncodingIsRecorded(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	shared := sharedDatabase(t)
 	b := &testDatabase{TB: t, server: shared.server, database: "latin1_" + shared.database}
@@ -136,6 +141,7 @@ func TestAbortReasonOutsideTheDatabaseEncodingIsRecorded(t *testing.T) {
 }
 
 func TestAbortReasonsNameTheStatementAndSQLState(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 5)")
@@ -164,6 +170,7 @@ func TestAbortReasonsNameTheStatementAndSQLState(t *testing.T) {
 }
 
 func TestSerializationFailureVotesNo(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 5), ('y', 5)")
@@ -183,6 +190,7 @@ func TestSerializationFailureVotesNo(t *testing.T) {
 
 // The reason names the setting, and a later branch can use the slot once it is free.
 func TestMaxPreparedTransactionsReachedVotesNo(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"max_prepared_transactions": "1"}})
 	b := newTestDatabase(t, server)
@@ -213,6 +221,7 @@ func TestCatalogueChangeDoesNotChangeAVote(t *testing.T) {
 }
 
 func TestLockTimeoutEndsADeadlockAcrossDatabases(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	left, right := sharedDatabase(t), sharedDatabase(t)
 	p, q := mustOpen(t, left.registered(shortLocks())), mustOpen(t, right.registered(shortLocks()))
@@ -243,6 +252,7 @@ func TestLockTimeoutEndsADeadlockAcrossDatabases(t *testing.T) {
 }
 
 func TestExpiredPrepareReturnsAnErrorInsteadOfAVote(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(nil))
@@ -261,6 +271,7 @@ func TestExpiredPrepareReturnsAnErrorInsteadOfAVote(t *testing.T) {
 // A branch that only the primary has must not vote yes, because a failover would lose it (R7). That also
 // applies to a repeated prepare, which finds the branch in pg_prepared_xacts.
 func TestYesWaitsForStandbys(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
@@ -294,6 +305,7 @@ func TestYesWaitsForStandbys(t *testing.T) {
 
 // Raw SQL can neither turn off the wait for standbys nor hide the warning that the wait was cancelled (R7).
 func TestRawSQLCannotSkipTheWaitForStandbys(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": minConnections}))

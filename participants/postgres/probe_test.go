@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests check that registration reports every problem at once, each with its fix, and that an open
@@ -37,6 +38,7 @@ func mustBeUnfit(t testing.TB, r participants.Registration, words ...string) str
 }
 
 func TestIdentityIsStableAndUniquePerDatabase(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b, other := sharedDatabase(t), sharedDatabase(t)
 	first, err := probeOf(t, registrationOf(t, b.server.DSN(b.database), nil))
@@ -75,6 +77,7 @@ func TestConcurrentProbesCreateTheTablesOnce(t *testing.T) {
 }
 
 func TestProbeRejectsUnsafeServerSettings(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{
 		Settings: map[string]string{"max_prepared_transactions": "0", "fsync": "off"},
@@ -86,6 +89,7 @@ func TestProbeRejectsUnsafeServerSettings(t *testing.T) {
 
 // The test runs the SQL that each error suggests, and checks that it fixes the problem.
 func TestProbeSuggestsSQLForMissingTablesAndPrivileges(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	role := "role_" + b.database
@@ -123,6 +127,7 @@ func TestProbeSuggestsSQLForMissingTablesAndPrivileges(t *testing.T) {
 
 // Registration names every invalid statement. A participant that is already open logs them and runs the others.
 func TestProbeReportsEveryInvalidCatalogueStatement(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("CREATE UNLOGGED TABLE journal (line text); CREATE VIEW lines AS SELECT line FROM journal")
@@ -175,6 +180,7 @@ func TestMarkerTablesIgnoreTheSearchPath(t *testing.T) {
 }
 
 func TestProbeRejectsUnloggedMarkerTables(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)
@@ -197,6 +203,7 @@ func TestProbeRejectsAnUnknownTableVersion(t *testing.T) {
 // Open succeeds while the server is down and logs the problem. Recovers becomes true after the first
 // inspection.
 func TestOpenInspectsTheDatabaseInTheBackground(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // procedureBranch is applicationBranch with the procedure. Its Begin starts with BEGIN.
@@ -28,6 +29,7 @@ func wantProcedure(t *testing.T, p *participant, want bool) {
 }
 
 func TestProcedureRefusesLikeThePlainStatement(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db, other := sharedDatabase(t), sharedDatabase(t)
 	p, conn := db.participant(), db.connect()
@@ -75,6 +77,7 @@ func TestProcedureBeginsSerializableBranches(t *testing.T) {
 }
 
 func TestProcedureNeedsOnlyThePrivilegesOnTheTables(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	role := "caller_" + db.database
@@ -97,6 +100,7 @@ func TestProcedureNeedsOnlyThePrivilegesOnTheTables(t *testing.T) {
 }
 
 func TestRegistrationRepairsAnUnusableProcedure(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.participant()
@@ -120,6 +124,7 @@ func TestRegistrationRepairsAnUnusableProcedure(t *testing.T) {
 }
 
 func TestRegistrationSucceedsWithoutTheProcedure(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec("DROP EXTENSION plpgsql")

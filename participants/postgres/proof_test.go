@@ -10,6 +10,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/statements"
 )
 
@@ -81,6 +82,7 @@ CREATE TRIGGER off BEFORE UPDATE ON ordinary FOR EACH ROW EXECUTE FUNCTION keep(
 )
 
 func TestProofFindsWhatCouldNoticeABatch(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(proofSchema)
@@ -199,6 +201,7 @@ func TestProofFindsWhatCouldNoticeABatch(t *testing.T) {
 }
 
 func TestMigrationEndsTheBatchesOfAStatement(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	const (
 		update  = "UPDATE item SET n = abs(n::int2)"
@@ -246,6 +249,7 @@ func TestMigrationEndsTheBatchesOfAStatement(t *testing.T) {
 }
 
 func TestStatementReturnsToBatchesWhenItsTriggerIsDropped(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(keepVersion + "CREATE TRIGGER history BEFORE UPDATE ON counter FOR EACH ROW EXECUTE FUNCTION keep()")
@@ -262,6 +266,7 @@ func TestStatementReturnsToBatchesWhenItsTriggerIsDropped(t *testing.T) {
 }
 
 func TestPassNoticesATriggerThatItWaitedFor(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(keepVersion)
@@ -288,6 +293,7 @@ func TestPassNoticesATriggerThatItWaitedFor(t *testing.T) {
 }
 
 func TestMemberThatPassesARelativeTimeRunsAlone(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.batcher(`"time": {"sql": "SELECT $1::timestamptz", "params": ["at"]}, "times": {"sql": "SELECT $1::timestamptz[]", "params": ["at"]},
@@ -302,6 +308,7 @@ func TestMemberThatPassesARelativeTimeRunsAlone(t *testing.T) {
 }
 
 func TestImplicitConversionOfTextToATimeIsAnObstacle(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec("CREATE TABLE event (at timestamptz); CREATE CAST (text AS timestamptz) WITH INOUT AS ASSIGNMENT")
@@ -309,6 +316,7 @@ func TestImplicitConversionOfTextToATimeIsAnObstacle(t *testing.T) {
 }
 
 func TestTrustedStatementRunsAloneOnlyIfItsCodeDependsOnTheTransaction(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(proofSchema + `;
@@ -358,6 +366,7 @@ CREATE FUNCTION foreign_code(int) RETURNS int LANGUAGE internal AS 'int4abs'`)
 }
 
 func TestReplacedFunctionEndsTheBatchesOfATrustedStatement(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	const replace = "CREATE OR REPLACE FUNCTION innermost() RETURNS bigint LANGUAGE sql AS "
@@ -374,6 +383,7 @@ CREATE TRIGGER count_it BEFORE UPDATE ON counter FOR EACH ROW EXECUTE FUNCTION c
 }
 
 func TestInlineStatementsOfOneShapeShareAProof(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(keepVersion + "CREATE TABLE event (n int, at timestamptz)")
@@ -402,6 +412,7 @@ func TestInlineStatementsOfOneShapeShareAProof(t *testing.T) {
 }
 
 func TestSessionKeepsALimitedNumberOfInlineStatements(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	p := waitUsable(t, mustOpen(t, sharedDatabase(t).registered(map[string]any{"raw_sql": true, "max_connections": 2})))
 	for n := 0; n < 4*maxBatchCache; {

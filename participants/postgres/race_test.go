@@ -24,6 +24,7 @@ import (
 // sessions. In the end, each committed branch has taken effect exactly once, no aborted branch has, the marker
 // rows agree, and nothing is still prepared.
 func TestDecisionsHoldUnderRandomFaults(t *testing.T) {
+	tier.From(t, tier.CI)
 	// This test is not parallel, because sessions are terminated at a fixed rate, so slow calls would rarely finish.
 	b := sharedDatabase(t)
 	r := b.registered(map[string]any{"max_connections": 16, "lock_timeout": "5s"})

@@ -4,10 +4,12 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A read-only branch leaves no prepared transaction or marker row. A query that writes is prepared normally.
 func TestOnlyBranchesThatDoNotWriteVoteReadOnly(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 7); CREATE SEQUENCE numbers")
@@ -59,6 +61,7 @@ func TestFunctionThatCatchesAllErrorsStillWrites(t *testing.T) {
 
 // A query's side effects are held until the decision. If PostgreSQL cannot prepare them, the branch votes no.
 func TestQuerySideEffectsWaitForTheDecision(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(`CREATE FUNCTION wake() RETURNS int LANGUAGE sql AS $$SELECT pg_notify('news', 'early'); SELECT 1$$;

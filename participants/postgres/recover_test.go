@@ -3,12 +3,15 @@ package postgres
 import (
 	"strings"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // Leftovers lists another cluster's prepared branches with the statement that rolls each back, and a lock
 // timeout mentions them.
 
 func TestLeftoversOfAnotherClusterAreListed(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(shortLocks()))

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests check that a branch is prepared under the participant's role and leaves no session state for the
@@ -58,6 +59,7 @@ func difference(clean, after [2]string) (more []string) {
 }
 
 func TestSessionsAreResetAfterEachBranch(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	role := "role_" + b.database
@@ -101,6 +103,7 @@ func TestSessionsAreResetAfterEachBranch(t *testing.T) {
 }
 
 func TestLoginWithADefaultRoleCommitsItsBranches(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	role, keeper := "role_"+b.database, "keeper_"+b.database
@@ -121,6 +124,7 @@ func TestLoginWithADefaultRoleCommitsItsBranches(t *testing.T) {
 
 // A crash empties unlogged tables, so a yes vote for a write to one would not be durable.
 func TestUnloggedTablesAreRefused(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(`CREATE UNLOGGED TABLE journal (line text);
@@ -150,6 +154,7 @@ func TestUnloggedTablesAreRefused(t *testing.T) {
 }
 
 func TestRawSQLLeavesTheSessionClean(t *testing.T) {
+	tier.From(t, tier.CI)
 	// This test is not parallel, because it counts the whole server's advisory locks.
 	b := sharedDatabase(t)
 	role := "role_" + b.database

@@ -9,6 +9,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -22,6 +23,7 @@ func returning(sql string, args ...any) []byte {
 }
 
 func TestReturnedValuesAreEncodedWithoutLoss(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(`CREATE TYPE mood AS ENUM ('glad'); CREATE DOMAIN small AS int`)
@@ -62,6 +64,7 @@ func TestReturnedValuesAreEncodedWithoutLoss(t *testing.T) {
 }
 
 func TestVoteCarriesTheReturnedRows(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 7)")
@@ -86,6 +89,7 @@ func TestVoteCarriesTheReturnedRows(t *testing.T) {
 
 // Some of these statements would run for hours unless they are cancelled.
 func TestOversizedResultCancelsTheStatement(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 1); CREATE SEQUENCE numbers")
@@ -106,6 +110,7 @@ func TestOversizedResultCancelsTheStatement(t *testing.T) {
 
 // The sequence gives each run a new ID, so an unchanged result must have been stored.
 func TestRepeatedPrepareReturnsTheSameResult(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
 	b.exec("CREATE TABLE orders (id serial PRIMARY KEY, item text)")
@@ -153,6 +158,7 @@ func TestRepeatedPrepareReturnsTheSameResult(t *testing.T) {
 }
 
 func TestOnlyTransientFailuresAreRetryable(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "lock_timeout": "100ms"}))

@@ -7,9 +7,11 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestFirstRowComesFromAUniqueIndex(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(`CREATE SCHEMA shop; CREATE TABLE shop."Stock" (id int, store int, item text, code text, lot text, n int, PRIMARY KEY (id) INCLUDE (n), UNIQUE (store, item));
@@ -32,6 +34,7 @@ func TestFirstRowComesFromAUniqueIndex(t *testing.T) {
 }
 
 func TestWaitAtTheLeaderShortensOnlyTheFirstLockTimeout(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec("INSERT INTO counter VALUES ('locked', 1)")

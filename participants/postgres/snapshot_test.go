@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
 )
 
@@ -82,6 +83,7 @@ func addOne(t *testing.T, p *participant, name string) {
 }
 
 func TestSnapshotHidesLaterCommits(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for name, request := range map[string]participants.ReadRequest{
 		"plain": readOf(nil, sumCounters),
@@ -112,6 +114,7 @@ func TestSnapshotHidesLaterCommits(t *testing.T) {
 }
 
 func TestReadsReuseTheirConnection(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	p := readingParticipant(sharedDatabase(t))
 	var last string
@@ -126,6 +129,7 @@ func TestReadsReuseTheirConnection(t *testing.T) {
 }
 
 func TestRejectedReadLeavesNothingBehind(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(`INSERT INTO counter VALUES ('x', 1); CREATE SEQUENCE ids;
@@ -177,6 +181,7 @@ WHERE locktype = 'advisory' AND database = (SELECT oid FROM pg_database WHERE da
 }
 
 func TestReadFailuresThatAreRetryable(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := readingParticipant(b)
@@ -204,6 +209,7 @@ func TestReadFailuresThatAreRetryable(t *testing.T) {
 }
 
 func TestReadOfAForeignTableIsRejected(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(`CREATE EXTENSION file_fdw; CREATE SERVER files FOREIGN DATA WRAPPER file_fdw;
@@ -226,6 +232,7 @@ CREATE FUNCTION count_far() RETURNS bigint LANGUAGE plpgsql AS 'BEGIN RETURN (SE
 }
 
 func TestReadIsRetryableIfATableIsReplacedAfterTheSnapshot(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := readingParticipant(b)
@@ -260,6 +267,7 @@ CREATE MATERIALIZED VIEW totals AS SELECT count(*) FROM parts`)
 }
 
 func TestCanceledReadStopsItsQuery(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "statement_timeout": "1h"}))
@@ -280,6 +288,7 @@ func TestCanceledReadStopsItsQuery(t *testing.T) {
 }
 
 func TestExportedSnapshotCanBeImported(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := readingParticipant(b)
@@ -311,6 +320,7 @@ func TestExportedSnapshotCanBeImported(t *testing.T) {
 }
 
 func TestBrokenExportIsReported(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	lost := make(chan error, 1)
@@ -340,6 +350,7 @@ EXECUTE format('ALTER DATABASE %I SET transaction_timeout = ''1h''', current_dat
 }
 
 func TestExportsAndReadsHaveSeparateBounds(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	p := mustOpen(t, sharedDatabase(t).registered(map[string]any{"raw_sql": true, "max_connections": 2}))
 	ended, cancel := context.WithCancel(t.Context())
@@ -355,6 +366,7 @@ func TestExportsAndReadsHaveSeparateBounds(t *testing.T) {
 }
 
 func TestWritersComeFirstAtTheConnectionLimit(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.registered(nil)
@@ -389,6 +401,7 @@ func TestWritersComeFirstAtTheConnectionLimit(t *testing.T) {
 }
 
 func TestSnapshotFailsOnAReplacedPrimary(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	old, next := replicatedDatabase(t)
 	lineage := new(sharedLineage)

@@ -7,9 +7,11 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestApplicationVoteWaitsForStandbys(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db, standby := replicatedDatabase(t)
 	r := registrationOf(t, asLogin(db.server.DSN(db.database), "app"), nil)

@@ -5,11 +5,13 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // Such a statement is a no vote in a request and a configuration error in a catalogue, unless only the server
 // can detect it. The connection stays usable.
 func TestTransactionAndSessionCommandsAreRejected(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
@@ -57,6 +59,7 @@ func TestTransactionAndSessionCommandsAreRejected(t *testing.T) {
 
 // The server parses each argument from text, whatever its JSON type. Arguments are never spliced into the SQL.
 func TestArgumentsAreSentAsTextParameters(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(`CREATE TABLE thing (i int, big numeric, f float8, t text, b boolean, j jsonb, d date, a int[])`)
@@ -80,6 +83,7 @@ func TestArgumentsAreSentAsTextParameters(t *testing.T) {
 }
 
 func TestStatementsSurviveAnAddedColumn(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 5)")
@@ -103,6 +107,7 @@ func TestStatementsSurviveAnAddedColumn(t *testing.T) {
 }
 
 func TestArgumentsUseTheColumnTypeAfterAConcurrentAlter(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE visit (id int, at timestamp)")

@@ -12,9 +12,11 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestCommitRepeatedAfterTheTablesWereRestoredIsAHazard(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.participant()
@@ -46,6 +48,7 @@ func TestCommitRepeatedAfterTheTablesWereRestoredIsAHazard(t *testing.T) {
 }
 
 func TestSchemaOfARoleThatMayNotCreateOne(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	role := "schema_" + db.database
@@ -61,6 +64,7 @@ func TestSchemaOfARoleThatMayNotCreateOne(t *testing.T) {
 }
 
 func TestMovedTablesKeepTheProofOfCommits(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p, b := db.participant(), branchOf(named("add", "tea"))

@@ -11,11 +11,13 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var withArguments = strings.NewReplacer("$1", "'[]'")
 
 func TestBothUnloggedChecksFindEveryKindOfWrite(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(`CREATE TABLE parent (n int PRIMARY KEY) PARTITION BY LIST (n);
@@ -61,6 +63,7 @@ func TestUnloggedCheckUsuallySkipsPgLocks(t *testing.T) {
 }
 
 func TestSessionThatOpensNoNewTableScansNothing(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	conn := sharedDatabase(t).connect()
 	for _, check := range []string{stillNoUnlogged, refuseOldSnapshot} {
@@ -100,6 +103,7 @@ func awaitSkippedScans(t *testing.T, p *participant) {
 }
 
 func TestTableThatBecomesUnloggedIsRefusedAtOnce(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for _, isolation := range []string{"read committed", "repeatable read"} {
 		t.Run(isolation, func(t *testing.T) {
@@ -129,6 +133,7 @@ func TestTableThatBecomesUnloggedIsRefusedAtOnce(t *testing.T) {
 }
 
 func TestBranchChecksATableThatIsNewerThanItsSnapshot(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec("CREATE TABLE journal (n int);" + copyToJournal)
@@ -171,6 +176,7 @@ func prepareBlock(t *testing.T, db *testDatabase, p *participant, statements ...
 }
 
 func TestBlockThatWritesAnUnloggedTableIsRefusedEvenAfterACrash(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
 	p := waitUsable(t, db.participant())
@@ -193,6 +199,7 @@ func TestBlockThatWritesAnUnloggedTableIsRefusedEvenAfterACrash(t *testing.T) {
 }
 
 func TestAcceptedUnloggedTableMayBeWritten(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec("CREATE UNLOGGED TABLE journal (n int); CREATE UNLOGGED TABLE other (n int)")

@@ -30,6 +30,7 @@ func wantValidation(t testing.TB, p *participant, b participants.Branch, reason 
 }
 
 func TestValidationFailsOnceAWriterOfTheReadDataHasPrepared(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	const update, insert = "UPDATE counter SET n = 2 WHERE name = 'tea'", "INSERT INTO counter VALUES ('toast', 1)"
 	db := sharedDatabase(t)
@@ -72,6 +73,7 @@ func TestValidationFailsOnceAWriterOfTheReadDataHasPrepared(t *testing.T) {
 }
 
 func TestConflictOfOneBranchDoesNotFailTheOthers(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(insertTea + "; CREATE TABLE other (n int)")
@@ -159,6 +161,7 @@ func prepareConflict(t *testing.T, db *testDatabase, p *participant) participant
 }
 
 func TestConflictIsFoundAfterTheServerHasForgottenIt(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	primary, standby := replicatedDatabase(t)
 	p := primary.serializable()

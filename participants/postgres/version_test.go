@@ -39,6 +39,7 @@ func (b *testDatabase) wantVersion(want string) {
 }
 
 func TestSchemaOnlyCopyCanBeRegistered(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := schemaOnlyCopy(t)
 	commitOne(t, db.participant())
@@ -46,6 +47,7 @@ func TestSchemaOnlyCopyCanBeRegistered(t *testing.T) {
 }
 
 func TestTruncatedDatabaseStaysUsableAndReportsItsLostCommits(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	r := db.registered(nil)
@@ -58,6 +60,7 @@ func TestTruncatedDatabaseStaysUsableAndReportsItsLostCommits(t *testing.T) {
 }
 
 func TestRegistrationDoesNotBreakALoadingDump(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	source := sharedDatabase(t)
 	source.registered(nil)

@@ -10,10 +10,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/service"
 )
 
 func TestPrepareClassifiesResponses(t *testing.T) {
+	tier.From(t, tier.CI)
 	many := "200 [" + strings.Repeat("1,", 999) + "1]"
 	for name, c := range map[string]struct {
 		rules      string
@@ -65,6 +67,7 @@ func TestOnlyAStatusAboutTheContentIsAPermanentRejection(t *testing.T) {
 }
 
 func TestPrepareThatStaysAccepted(t *testing.T) {
+	tier.From(t, tier.CI)
 	const waiting, credit = `202 {"id": "h1", "ok": false}`, hold + `, "abort": {"post": "/credit"}`
 	for name, c := range map[string]struct {
 		settings, vote, ending, lastTarget string

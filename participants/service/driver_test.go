@@ -15,6 +15,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/service"
 )
 
@@ -68,6 +69,7 @@ func (j *journal) Save(record []byte) error {
 // paid once, and no other order may leave an authorization open. The test calls the driver as a
 // coordinator would, including late requests from the previous leader.
 func TestLostResponsesNeverChargeTwice(t *testing.T) {
+	tier.From(t, tier.CI)
 	provider, url := startProvider(t, 5)
 	p := open(t, fmt.Sprintf(payments, url))
 	repeat := func(call func(context.Context, participants.Branch) error, b participants.Branch) {

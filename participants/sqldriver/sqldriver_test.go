@@ -1,3 +1,5 @@
+//test:race
+
 package sqldriver
 
 // These tests check that a fence is stored once and before it is used, that deletion lags the

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 const sampleTests = `package sample
@@ -46,6 +48,7 @@ func TestSkip(t *testing.T) {
 
 // TestRun uses the real go command, so that a change in the format of its events is noticed.
 func TestRun(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Chdir(t.TempDir())
 	t.Setenv("GOFLAGS", "-trimpath -gcflags=all=-dwarf=false") // The caller's -count=1 would disable the cache that one case needs.
 	write := func(name, text string) {
@@ -129,6 +132,7 @@ func (c *cancelOn) Write(p []byte) (int, error) {
 }
 
 func TestStoppedRunNamesTheRunningTests(t *testing.T) {
+	tier.From(t, tier.CI)
 	const events = `{"Action":"start","Package":"done"}
 {"Action":"pass","Package":"done"}
 {"Action":"start","Package":"slow"}

@@ -23,6 +23,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/branch"
 )
 
@@ -266,12 +267,14 @@ func conform(t *testing.T, over func(*bbolt.DB) (*branch.Server, error), count f
 }
 
 func TestLocalKeepsTheContract(t *testing.T) {
+	tier.From(t, tier.CI)
 	conform(t,
 		func(db *bbolt.DB) (*branch.Server, error) { return branch.NewLocal(db, tally{}, branch.Config{}) },
 		func(t *testing.T, p *process, counter string) int { return count(t, p.db, counter) })
 }
 
 func TestForeignKeepsTheContract(t *testing.T) {
+	tier.From(t, tier.CI)
 	world := foreignTally{openFile(t, filepath.Join(t.TempDir(), "world.db"))}
 	t.Cleanup(func() { world.db.Close() })
 	conform(t,

@@ -1,3 +1,5 @@
+//test:race
+
 // These tests check that the SDK returns one definite outcome when nodes fail. It retries with the
 // same txid on other nodes until its context ends (R5, R11), and then reports an unknown outcome.
 // The nodes' responses are scripted, but their gRPC servers really stop.

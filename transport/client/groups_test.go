@@ -18,6 +18,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/group"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -124,6 +125,7 @@ func TestNearGroups(t *testing.T) {
 // A cluster gets no transactions if it is listed in the wrong position, has another number of
 // groups, or has no group. A lagging node is asked again.
 func TestAMisplacedClusterIsNotUsed(t *testing.T) {
+	tier.From(t, tier.CI)
 	for want, wrong := range map[string]client.Group{
 		"is group 1 of 3":       {Number: 1, Of: 3},
 		"is group 2 of 4":       {Number: 2, Of: 4},

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/net/http2/hpack"
 
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -223,6 +224,7 @@ func newTxID() string {
 }
 
 func TestCallInterruptedByAProxyIsRetried(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, of := range cutCalls {
 		nodes, _ := start(t, 1, of.calls)
 		var all sync.WaitGroup

@@ -20,6 +20,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // dumpState returns, as text, everything that a node reads from the directory at startup.
@@ -80,6 +81,7 @@ func populatedDir(t *testing.T, kind LogStore) Dir {
 const corruptionsPerFile = 60
 
 func TestCorruptionIsDetectedOrHarmless(t *testing.T) {
+	tier.From(t, tier.CI)
 	onBothLogStores(t, func(t *testing.T, kind LogStore) {
 		f := populatedDir(t, kind)
 		stopped := copyDir(t, f.dir)

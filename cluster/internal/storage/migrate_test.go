@@ -17,6 +17,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"go.etcd.io/bbolt"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestMigrationKeepsLogAndVote(t *testing.T) {
@@ -57,6 +59,7 @@ func TestMigrationCannotBeReversed(t *testing.T) {
 // The test crashes at each call of a migration, and then again during the next start: at each call if the
 // migration was committed, and otherwise at the first few, after which it only repeats itself.
 func TestMigrationSurvivesCrash(t *testing.T) {
+	tier.From(t, tier.CI)
 	const restartCalls = 3 // enough to remove the partial copy and create a new directory
 	original := boltLog(t, 3, 40)
 	first, step := crashPoints()

@@ -16,6 +16,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // buildNew writes a term, a snapshot and an identity, as a restore does.
@@ -103,6 +105,7 @@ func TestRebuildsInTheSameSecondEachKeepTheOldContent(t *testing.T) {
 
 // The test crashes at each call of a rebuild, and then at each call of the attempt to resume it.
 func TestRebuildSurvivesCrash(t *testing.T) {
+	tier.From(t, tier.CI)
 	original := boltLog(t, 1, 40) // a WAL would be moved in the same way, and is slower to copy
 	must(t, os.WriteFile(filepath.Join(original, IdentityFile), []byte("old"), 0o600))
 	first, step := crashPoints()

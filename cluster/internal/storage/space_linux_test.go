@@ -11,11 +11,13 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/decree-tx/decree/cluster/internal/storage/storagetest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // Another file takes all free space before each append. The log must keep writing until its reserve is used
 // up, and then fail with ENOSPC.
 func TestLogWritesIntoReserveOnFullDisk(t *testing.T) {
+	tier.From(t, tier.CI)
 	for kind, disk := range map[LogStore]int{BoltDB: 24 << 20, WAL: 32 << 20} {
 		t.Run(string(kind), func(t *testing.T) {
 			writeUntilReserveIsFull(t, Dir{dir: storagetest.Tmpfs(t, disk), kind: kind, segment: 1 << 20})

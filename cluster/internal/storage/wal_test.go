@@ -21,6 +21,8 @@ import (
 	"github.com/hashicorp/raft-wal/metadb"
 	"github.com/hashicorp/raft-wal/types"
 	"pgregory.net/rapid"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // contentsOf returns a store's entries, term and vote as text.
@@ -106,6 +108,7 @@ func rapidDraw(t *rapid.T) func(string, uint64, uint64) uint64 {
 }
 
 func TestWALBehavesLikeBbolt(t *testing.T) {
+	tier.From(t, tier.CI)
 	rapid.Check(t, func(t *rapid.T) {
 		dir, err := os.MkdirTemp(memoryRoot(), "wal")
 		if err != nil {
@@ -163,6 +166,7 @@ func smallFileSystem() *fileSystem {
 // The test crashes at each call of a workload that appends, rotates segments, compacts, resolves conflicts,
 // installs snapshots and votes.
 func TestWALKeepsWhatItAcknowledged(t *testing.T) {
+	tier.From(t, tier.CI)
 	const steps = 60
 	crashes := 0
 	first, step := crashPoints()
@@ -367,6 +371,7 @@ func TestGapNeedsASnapshot(t *testing.T) {
 }
 
 func TestWALCorruptionErrorNamesTheFile(t *testing.T) {
+	tier.From(t, tier.CI)
 	file := func(dir string, n int) string {
 		all, _ := filepath.Glob(filepath.Join(dir, walDir, "*.wal"))
 		return all[n]

@@ -82,6 +82,7 @@ func TestSeaweedFS(t *testing.T) {
 
 // TestS3InMemory runs the same tests as TestSeaweedFS, which keeps the mock close to a real server.
 func TestS3InMemory(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	m := newMemoryS3()
 	objectStore{variablesFor(serve(t, m.ServeHTTP)), m}.test(t)
@@ -90,6 +91,7 @@ func TestS3InMemory(t *testing.T) {
 // TestVirtualHostAddressing is not parallel, because it replaces the library's transport with one that connects every
 // host name to the mock.
 func TestVirtualHostAddressing(t *testing.T) {
+	tier.From(t, tier.CI)
 	const domain = "example.com" // The certificate of httptest is also valid for its subdomains.
 	m := newMemoryS3()
 	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

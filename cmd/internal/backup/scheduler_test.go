@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func must(t *testing.T, err error) {
@@ -215,6 +217,7 @@ func (l *leader) inject(fault string) faultyDirectory {
 }
 
 func TestAFailedBackupIsReportedAndReplacesNothing(t *testing.T) {
+	tier.From(t, tier.CI)
 	for fault, want := range map[string]string{
 		"full": "no space left", "truncating": "truncated", "slow": "took more than 1h",
 		"hanging write": errStalled.Error(), "hanging read": errStalled.Error(), "invalid state": "cannot decode",

@@ -9,11 +9,13 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/participants/loopback/ports"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests check that common beginner errors get an accurate message and a remedy.
 
 func TestBeginnerErrorsHaveRemedies(t *testing.T) {
+	tier.From(t, tier.CI)
 	node := newSingleNode(t)
 	node.startAndLead(t)
 	try := func(exit int, want string, args ...string) {

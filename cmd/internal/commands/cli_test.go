@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -38,6 +39,7 @@ var (
 )
 
 func TestOutcomes(t *testing.T) {
+	tier.From(t, tier.CI)
 	submit := []string{"tx", "submit", "--branch", `bank-a={"a":1}`}
 	tests := []struct {
 		name string
@@ -403,6 +405,7 @@ func TestInteractive(t *testing.T) {
 
 // TestClusterStatus asks two nodes, of which one is down.
 func TestClusterStatus(t *testing.T) {
+	tier.From(t, tier.CI)
 	node := &fakeNode{status: &decreev1.StatusResponse{
 		Cluster: "c1", Node: "n1", Leader: "n1", Epoch: 4, AppliedIndex: 20, Entries: 9, Version: "v1",
 		Nodes: []*decreev1.Node{

@@ -9,6 +9,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/participants/loopback/ports"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -60,6 +61,7 @@ func TestWatchCluster(t *testing.T) {
 
 // An old leader takes a node that refuses it for a healthy one, or for one that is down.
 func TestStatusNamesNodesBeforeTheBaseline(t *testing.T) {
+	tier.From(t, tier.CI)
 	for level, tooOld := range map[uint32]bool{1: true, uint32(fsm.Baseline): false} {
 		status := &decreev1.StatusResponse{Node: "n1", NewestLevel: level, Nodes: []*decreev1.Node{{Id: "n1", Voter: true}, {Id: "n2", Voter: true}}}
 		got := run(t, &fakeNode{status: status}, "", "status")

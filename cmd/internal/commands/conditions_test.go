@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests run every command that uses a cluster with only a follower's address, with a misspelled
@@ -150,6 +151,7 @@ func TestEveryCommandHasACaseOrAnExemption(t *testing.T) {
 }
 
 func TestEveryCommandOnACluster(t *testing.T) {
+	tier.From(t, tier.CI)
 	useScratchDirectory(t)
 	nodes := startThreeNodes(t)
 	// The attempts are repeated, because followers lag and a busy machine can cause an election.

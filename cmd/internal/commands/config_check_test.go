@@ -9,9 +9,11 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestChecksReportWhatStopsTheNode(t *testing.T) {
+	tier.From(t, tier.CI)
 	dir := t.TempDir()
 	in := func(name string) string { return filepath.Join(dir, name) }
 	for _, args := range [][]string{{"cert", "ca"}, {"cert", "issue", "node", "n1", "n2"}, {"cert", "issue", "client", "web"}} {

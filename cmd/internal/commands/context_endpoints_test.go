@@ -7,11 +7,13 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
 )
 
 func TestEndpointsKeepTheDefaultContextOnlyForItsCluster(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	decree := func(exit int, want string, args ...string) string {
 		t.Helper()

@@ -7,9 +7,11 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestPEMTextIsAcceptedAndNeverPrinted(t *testing.T) {
+	tier.From(t, tier.CI)
 	dir := t.TempDir()
 	t.Setenv("XDG_CONFIG_HOME", dir)
 	for _, args := range [][]string{{"cert", "ca"}, {"cert", "issue", "node", "n1"}, {"cert", "issue", "operator", "ada"}} {

@@ -10,9 +10,11 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestFailingDeliveriesAreReadAndResolvedWithOneConfirmation(t *testing.T) {
+	tier.From(t, tier.CI)
 	chat := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), "poison") {
 			w.WriteHeader(http.StatusInternalServerError)
@@ -74,6 +76,7 @@ func (o slowOperator) Read(p []byte) (int, error) {
 }
 
 func TestActionFailsAfterAnAttemptThatTheOperatorHasNotSeen(t *testing.T) {
+	tier.From(t, tier.CI)
 	var timesOutOnce atomic.Bool
 	payouts := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		if timesOutOnce.Swap(false) {

@@ -10,9 +10,11 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestDevRunsAnEarlierRunsKeysOnlyIfItIsTemporary(t *testing.T) {
+	tier.From(t, tier.CI)
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	if err := errors.Join(server.Create(t.Context(), "shop"), server.Exec(t.Context(), "shop", "CREATE TABLE paid (cents int)")); err != nil {
 		t.Fatal(err)

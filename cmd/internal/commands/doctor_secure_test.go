@@ -5,11 +5,13 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // Each case gives a node a certificate with one defect. Valid certificates must then allow a mutual
 // TLS connection to a peer.
 func TestDoctorChecksCertificates(t *testing.T) {
+	tier.From(t, tier.CI)
 	dir, foreign := filepath.Join(t.TempDir(), "certs"), filepath.Join(t.TempDir(), "foreign")
 	for _, args := range [][]string{
 		{"cert", "ca", "--dir", dir}, {"cert", "ca", "--dir", foreign},

@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests create real faults, and check that doctor reports each with a remedy and reports
@@ -66,6 +67,7 @@ func (d diagnosed) expect(t *testing.T, what, result, in string) {
 func (l singleNode) doctorArgs(more ...string) []string { return append(l.args()[1:], more...) }
 
 func TestDoctorBeforeAndWhileANodeRuns(t *testing.T) {
+	tier.From(t, tier.CI)
 	node := newSingleNode(t)
 	before := diagnose(t, node.doctorArgs()...)
 	before.expect(t, "data "+node.dir, "ok", "does not exist yet")
@@ -127,6 +129,7 @@ func TestDoctorBeforeAndWhileANodeRuns(t *testing.T) {
 }
 
 func TestDoctorReportsMachineProblems(t *testing.T) {
+	tier.From(t, tier.CI)
 	node := newSingleNode(t)
 	held, err := net.Listen("tcp", node.grpc)
 	if err != nil {
@@ -175,6 +178,7 @@ func TestDoctorReportsMachineProblems(t *testing.T) {
 
 // The test disables prepared transactions in the database of a registered participant.
 func TestDoctorReportsAMisconfiguredDatabase(t *testing.T) {
+	tier.From(t, tier.CI)
 	databases.Require(t, databases.Postgres)
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	t.Setenv("ORDERS_DSN", server.DSN("postgres"))

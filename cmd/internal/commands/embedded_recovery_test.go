@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -60,6 +61,7 @@ func (s *embeddedShop) position() (at uint64) {
 }
 
 func TestHaltedEmbeddedClusterRecoversAndKeepsItsReadPosition(t *testing.T) {
+	tier.From(t, tier.CI)
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	dsn, dir := filepath.Join(t.TempDir(), "dsn"), t.TempDir()
 	s := &embeddedShop{t: t, cfg: embedded.Config{Dir: t.TempDir(), Participants: fmt.Sprintf("orders: {driver: postgres, dsn: 'file:%s', raw_sql: true}", dsn)}}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -49,6 +50,7 @@ func poisoned[M proto.Message](m M) M {
 }
 
 func TestResponsesCannotControlTheTerminal(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Chdir(t.TempDir())
 	transaction := poisoned(&decreev1.Transaction{})
 	answers := &fakeNode{

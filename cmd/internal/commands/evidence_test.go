@@ -11,6 +11,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -43,6 +44,7 @@ func (r replies) serve(t *testing.T) (endpoint string) {
 }
 
 func TestExitCodeFollowsTheEvidence(t *testing.T) {
+	tier.From(t, tier.CI)
 	useScratchDirectory(t)
 	mustWrite(t, "two.yaml", "a: {driver: sim}\nb: {driver: sim}\n")
 	var (
@@ -136,6 +138,7 @@ func TestDefaultTimeoutDoesNotLimitDecide(t *testing.T) {
 }
 
 func TestActionOnARemovedParticipantOnlyWarns(t *testing.T) {
+	tier.From(t, tier.CI)
 	node := newSingleNode(t)
 	node.startAndLead(t)
 	succeedAt(t, node.grpc, "participant put old --driver sim")
@@ -146,6 +149,7 @@ func TestActionOnARemovedParticipantOnlyWarns(t *testing.T) {
 }
 
 func TestWatchReportsAndSurvivesOutages(t *testing.T) {
+	tier.From(t, tier.CI)
 	node := newSingleNode(t)
 	watch := start(t, argsAt(node.grpc, "tx watch")...)
 	for outages := 1; outages <= 2; outages++ {

@@ -7,9 +7,12 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestHeaderValuesAreHiddenAndSurviveARoundTrip(t *testing.T) {
+	tier.From(t, tier.CI)
 	sent := make(chan string, 1)
 	mail := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/changed" {

@@ -6,12 +6,14 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests check that the container health check exits with 0 only for a serving node. It needs
 // only an address, and for the local node not even that, with or without TLS.
 
 func TestHealth(t *testing.T) {
+	tier.From(t, tier.CI)
 	node := newSingleNode(t)
 	check := []string{"health", "--endpoints", node.grpc}
 	if got := run(t, nil, "", check...); got.exit == cli.ExitOK || !strings.Contains(got.stderr, node.grpc) {
@@ -32,6 +34,7 @@ func TestHealth(t *testing.T) {
 }
 
 func TestHealthChecksTheLocalNode(t *testing.T) {
+	tier.From(t, tier.CI)
 	dir := filepath.Join(t.TempDir(), "certs")
 	// The certificate does not cover the address that the check dials.
 	for _, args := range [][]string{{"cert", "ca", "--dir", dir}, {"cert", "issue", "node", "n1=n1.example", "--dir", dir}} {

@@ -8,12 +8,14 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // --log-store must migrate a node from bbolt to a wal without losing state, and reject the reverse
 // with a clear error. Without the flag, the store does not change.
 
 func TestServerMigratesItsLogStore(t *testing.T) {
+	tier.From(t, tier.CI)
 	node := newSingleNode(t)
 	leads := func(flags ...string) *running {
 		r := start(t, node.args(flags...)...)

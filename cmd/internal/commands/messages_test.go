@@ -13,9 +13,11 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestMessagesFollowTheCommit(t *testing.T) {
+	tier.From(t, tier.CI)
 	broker := brokers.NATS(t, "")
 	js := func() nats.JetStreamContext {
 		conn, err := nats.Connect("nats://" + broker.Address)

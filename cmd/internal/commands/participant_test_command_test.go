@@ -22,6 +22,7 @@ import (
 	httpparticipant "github.com/decree-tx/decree/participants/http"
 	"github.com/decree-tx/decree/participants/kv"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests check that "decree participant test" passes a conforming service, names the rule that
@@ -199,6 +200,7 @@ type printedReport struct {
 }
 
 func TestParticipantTestPassesAConformingService(t *testing.T) {
+	tier.From(t, tier.CI)
 	s := newTestedShop(t, "")
 	// The full suite reads many counters, and bash starts much faster than curl.
 	socket := "/dev/tcp/" + strings.Replace(strings.TrimPrefix(s.url, "http://"), ":", "/", 1)
@@ -235,6 +237,7 @@ func (s *testedShop) left() (n int) {
 }
 
 func TestParticipantTestNamesTheFault(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, tt := range []struct {
 		fault, promise, cost string
 		last                 []string // operations

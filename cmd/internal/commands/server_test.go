@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/participanttest/transcript"
 	"github.com/decree-tx/decree/transport/certs"
 )
@@ -102,6 +103,7 @@ func (l singleNode) startAndLead(t *testing.T) *running {
 }
 
 func TestServerStartsAnswersStopsAndStartsAgain(t *testing.T) {
+	tier.From(t, tier.CI)
 	node := newSingleNode(t)
 	for round := range 2 {
 		r := node.startAndLead(t)
@@ -146,6 +148,7 @@ func postJSONBy(t *testing.T, web *http.Client, url, body string) string {
 // TestServerExplainsStartupErrors starts nodes that cannot run. Each says why, in one place,
 // and leaves nothing behind.
 func TestServerExplainsStartupErrors(t *testing.T) {
+	tier.From(t, tier.CI)
 	node := newSingleNode(t)
 	r := node.startAndLead(t)
 	t.Run("ports in use", func(t *testing.T) {
@@ -242,6 +245,7 @@ func TestStopWhileWaitingForPeers(t *testing.T) {
 
 // The test runs the commands that the development cluster prints.
 func TestDev(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Run("in plain text", func(t *testing.T) { testDev(t, http.DefaultClient) })
 	t.Run("over TLS", func(t *testing.T) {
 		var secured http.Client // configured from the exported variables, as curl would be
@@ -357,6 +361,7 @@ func testDev(t *testing.T, web *http.Client, flags ...string) {
 
 // TestDevKeepsItsData restarts a development cluster on its directory.
 func TestDevKeepsItsData(t *testing.T) {
+	tier.From(t, tier.CI)
 	dir := t.TempDir()
 	base := clitest.FreeBasePort(t)
 	endpoint := fmt.Sprintf("127.0.0.1:%d", base+1)

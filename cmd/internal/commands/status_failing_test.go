@@ -12,9 +12,11 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestStatusNamesTheParticipantWhereEverythingFails(t *testing.T) {
+	tier.From(t, tier.CI)
 	var mode atomic.Value
 	mode.Store("")
 	shop := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -70,6 +72,7 @@ func TestStatusNamesTheParticipantWhereEverythingFails(t *testing.T) {
 }
 
 func TestStatusNamesTheBottleneckWithoutFailing(t *testing.T) {
+	tier.From(t, tier.CI)
 	release := make(chan struct{})
 	shop := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if path.Base(r.URL.Path) != "prepare" {

@@ -26,6 +26,7 @@ import (
 // wrong, its effect, and what to do. The e2e tests cover full disks and damage.
 
 func TestStatusOfExpiredCertificates(t *testing.T) {
+	tier.From(t, tier.CI)
 	dir := filepath.Join(t.TempDir(), "certs")
 	for _, args := range [][]string{
 		{"cert", "ca", "--dir", dir},
@@ -74,6 +75,7 @@ func TestStatusOfExpiredCertificates(t *testing.T) {
 }
 
 func TestStatusOfAParticipantThatIsDown(t *testing.T) {
+	tier.From(t, tier.CI)
 	node := newSingleNode(t)
 	node.startAndLead(t)
 	statusSays(t, node.grpc, cli.ExitOK, "All is well. No participants are registered yet. Add a database with decree participant put NAME --driver postgres --dsn ")
@@ -95,6 +97,7 @@ func TestStatusOfAParticipantThatIsDown(t *testing.T) {
 
 // The participant passes every check, but its commits fail.
 func TestStatusOfAParticipantThatAnswersAndDoesNotCommit(t *testing.T) {
+	tier.From(t, tier.CI)
 	billing := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		switch path.Base(r.URL.Path) {

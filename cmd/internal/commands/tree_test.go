@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -149,6 +150,7 @@ func argumentsFor(cmd *cobra.Command) []string {
 // Every command runs against a node that accepts requests and one that rejects them. Each line on
 // stdout and stderr must be JSON.
 func TestJSONOutputIsValidOnSuccessAndFailure(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Chdir(t.TempDir())
 	for _, cmd := range tree(t) {
 		if skippedInTree(cmd) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -60,6 +61,7 @@ func (f *fakeReads) Export(r *decreev1.ExportRequest, s grpc.ServerStreamingServ
 }
 
 func TestReadAndExportOutput(t *testing.T) {
+	tier.From(t, tier.CI)
 	read := []string{"tx", "read", "-b", `orders={"name":"total"}`}
 	export := func(args ...string) []string { return append([]string{"tx", "export-snapshots"}, args...) }
 	const shown = "position  7\nresult    orders: {\"sum\":[{\"total\":12}]}\n"

@@ -12,11 +12,13 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/backup"
 	"github.com/decree-tx/decree/cmd/internal/config"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 	"github.com/decree-tx/decree/transport/troubles"
 )
 
 func TestLeadersTakeBackupsAndReportFailures(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	f := &secureCluster{t: t, dir: t.TempDir()}
 	f.addAuthority()

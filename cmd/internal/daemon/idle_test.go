@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/config"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -42,6 +43,7 @@ func (m *member) restart(o Options) {
 }
 
 func TestARemovedNodeIsIdleUntilItRestartsAndRejoins(t *testing.T) {
+	tier.From(t, tier.CI)
 	var options Options
 	members := startMembers(t, func(cfg *config.Server, o *Options) {
 		cfg.AutoAdmit, cfg.HTTPAddr, options = true, ports.ForTest(t), *o

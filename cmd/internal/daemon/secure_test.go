@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/config"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/participanttest/transcript"
 	"github.com/decree-tx/decree/participants/sim"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -133,6 +134,7 @@ func (f *secureCluster) register(ctx context.Context, names ...string) *client.C
 }
 
 func TestCertificatesAreReplacedUnderLoad(t *testing.T) {
+	tier.From(t, tier.CI)
 	f := startSecureCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
@@ -278,6 +280,7 @@ func TestAKeyFindsOnlyWhatItsOwnerSubmitted(t *testing.T) {
 
 // The restriction must apply on every node.
 func TestClientAccessesOnlyItsOwnTransactions(t *testing.T) {
+	tier.From(t, tier.CI)
 	f := startSecureCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()

@@ -11,6 +11,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/config"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sim"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -31,6 +32,7 @@ func (d secretOnN1) CheckLocal(participants.Registration) error {
 }
 
 func TestMembersReportWhatWouldFailNext(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	f := &secureCluster{t: t, dir: t.TempDir()}
 	f.addAuthority()

@@ -22,6 +22,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sim"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -116,6 +117,7 @@ func readyCode(t *testing.T, address string) int {
 // Raft transfers leadership to the node with the most complete log. In an idle cluster, that may be
 // a node that has just stopped.
 func TestStoppingLeaderSkipsANodeThatIsDown(t *testing.T) {
+	tier.From(t, tier.CI)
 	members, c := startCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
@@ -140,6 +142,7 @@ func TestStoppingLeaderSkipsANodeThatIsDown(t *testing.T) {
 
 // TestClusterShutdownFinishesTransactions aborts what would take too long, whichever node leads.
 func TestClusterShutdownFinishesTransactions(t *testing.T) {
+	tier.From(t, tier.CI)
 	members, c := startCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()

@@ -30,6 +30,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -107,6 +108,7 @@ func (s shared) parents(op participanttest.Op, txid string) (found []string) {
 }
 
 func TestOneTraceSpansAFailover(t *testing.T) {
+	tier.From(t, tier.CI)
 	to := startCollector(t)
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()

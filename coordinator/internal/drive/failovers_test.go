@@ -68,6 +68,7 @@ func simulateWith(seed uint64, trace io.Writer, run func(*world)) (s stats, fail
 }
 
 func TestFailovers(t *testing.T) {
+	tier.From(t, tier.CI)
 	if *seedFlag != 0 {
 		var trace bytes.Buffer
 		_, failure := simulate(*seedFlag, &trace)
@@ -107,6 +108,7 @@ func TestFailovers(t *testing.T) {
 // While nothing fails and all participants report their lock waits, the leader ends every deadlock
 // before a lock timeout does.
 func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
+	tier.From(t, tier.CI)
 	first, worlds := testseed.Get(), uint64(*failovers/1000+1)
 	var trace io.Writer
 	if *seedFlag != 0 {
@@ -129,6 +131,7 @@ func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
 
 // The test runs worlds with batches until each event has happened several times.
 func TestBatchesMeetEveryFault(t *testing.T) {
+	tier.From(t, tier.CI)
 	const maxWorlds = 2000
 	total, seed, worlds := newStats(), testseed.Get()/4*4+2, 0
 	for _, event := range batchEvents {

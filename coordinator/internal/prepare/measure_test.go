@@ -127,7 +127,7 @@ func TestSignTestGivesBinomialProbabilities(t *testing.T) {
 }
 
 func TestMeasureDetectsOnlyAHarmfulMechanism(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	for _, harmful := range []bool{false, true} {
 		e := experiment{generate: generate, run: func(l load, with bool) outcomes {
 			if with && harmful { // It lets only one prepare at a time reach a database.

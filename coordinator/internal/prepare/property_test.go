@@ -63,7 +63,7 @@ var checks = []struct {
 }
 
 func TestGeneratedLoads(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	seed := testseed.Get()
 	t.Logf("repeat with DECREE_TEST_SEED=%d and -loads %d", seed, *loadCount)
 	for _, c := range checks {

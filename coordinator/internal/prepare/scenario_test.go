@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // payments go to one merchant's row.
@@ -31,6 +33,7 @@ func TestTenantWhoseWorkersTimeOutDoesNotStopOthers(t *testing.T) {
 }
 
 func TestBatchesThatKeepUpWithAHotRowAreNeverSuspended(t *testing.T) {
+	tier.From(t, tier.CI)
 	for seed := range uint64(12) {
 		l := onSlowDisks(payments([]float64{60, 120, 500}[seed%3], "a", "b"))
 		l.seed = seed
@@ -42,6 +45,7 @@ func TestBatchesThatKeepUpWithAHotRowAreNeverSuspended(t *testing.T) {
 }
 
 func TestBatchesReturnWhenARowBecomesHot(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, rate := range []float64{60, 120, 400} {
 		for _, hot := range []float64{0.3, 1} {
 			l := onSlowDisks(payments(rate, "a", "b"))
@@ -56,6 +60,7 @@ func TestBatchesReturnWhenARowBecomesHot(t *testing.T) {
 }
 
 func TestQueuesThatShareARowKeepBatching(t *testing.T) {
+	tier.From(t, tier.CI)
 	for seed := range uint64(20) {
 		d := []disturbance{calm, lockedTable}[seed%2]
 		l := onSlowDisks(payments(40, "a", "b"), payments(40, "b"), payments(40, "b", "c"))
@@ -94,6 +99,7 @@ func TestIdentityWithQuickWorkGetsMoreTurns(t *testing.T) {
 }
 
 func TestWaitingClientsGetTheFasterWay(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, c := range []struct {
 		clients   int
 		statement time.Duration
@@ -116,6 +122,7 @@ func TestWaitingClientsGetTheFasterWay(t *testing.T) {
 
 // The times are those of make bench WHAT=batch, which commits about 2,400 transfers a second without batches.
 func TestRatesWhenTheCPUIsTheLimit(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, c := range []struct {
 		clients                     int
 		statement                   time.Duration
@@ -144,6 +151,7 @@ func TestRatesWhenTheCPUIsTheLimit(t *testing.T) {
 
 // Alone, a payment holds the rows for so long that only a quarter of the load would commit.
 func TestHotRowKeepsItsRateAfterAnInterruption(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, kind := range []interruption{coldStart, leaderChange, stalledLeader, pausedWriters} {
 		for seed := range uint64(12) {
 			l := onSlowDisks(payments(60, "a", "b"))
@@ -173,6 +181,7 @@ func TestRetriedPaymentsStayInTheirQueue(t *testing.T) {
 
 // The orders are those of make bench WHAT=overload, whose capacity is 28 a second.
 func TestOverloadOfSlowMembersKeepsItsCapacity(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, rate := range []float64{56, 280} {
 		for _, timeout := range []time.Duration{3 * time.Second, 15 * time.Second} {
 			l := onSlowDisks(payments(rate, "b"), payments(10, "a"))
@@ -204,6 +213,7 @@ func TestBacklogBehindHangingStatementsIsServed(t *testing.T) {
 
 // Each load runs with several seeds, because one unlucky run says little.
 func TestBusyRowWithSlowStatements(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, c := range map[string]struct {
 		rate, slow, rejected float64
 		statement, mean      time.Duration
@@ -239,6 +249,7 @@ func TestSlowStatementsOnPartlySharedRowsRunAlone(t *testing.T) {
 }
 
 func TestBatchesAreSuspendedSoonAfterStatementsBecomeSlow(t *testing.T) {
+	tier.From(t, tier.CI)
 	for at := 8 * time.Second; at < 20*time.Second; at += 2 * time.Second {
 		l := onSlowDisks(payments(120, "a", "b"))
 		l.sync, l.tenants[0].statement = 2*ms, 3*ms
@@ -251,6 +262,7 @@ func TestBatchesAreSuspendedSoonAfterStatementsBecomeSlow(t *testing.T) {
 }
 
 func TestHotRowAlternatesWithSlowStatements(t *testing.T) {
+	tier.From(t, tier.CI)
 	for seed := range uint64(20) {
 		l, slow := onSlowDisks(payments(40, "a", "b")), payments(40, "a", "b")
 		slow.hot, slow.statement = 0, 60*ms
@@ -263,6 +275,7 @@ func TestHotRowAlternatesWithSlowStatements(t *testing.T) {
 
 // After each renewal, the quickest statements end first, which must not look like a change of the load.
 func TestPoolWithStatementsOfMixedSpeedStaysSuspended(t *testing.T) {
+	tier.From(t, tier.CI)
 	pool := payments(0, "a", "b")
 	pool.workers, pool.hot, pool.statement, pool.slow = 64, 0, 20*ms, 0.1
 	l := onSlowDisks(pool)
@@ -291,6 +304,7 @@ func inBursts(m mechanisms, seed uint64, bursts ...tenant) outcome {
 }
 
 func TestSuspensionIsRenewedAfterAnIdlePeriod(t *testing.T) {
+	tier.From(t, tier.CI)
 	slow := payments(0, "a", "b")
 	slow.hot, slow.statement = 0, 30*ms
 	bursts := slices.Repeat([]tenant{slow}, 10)
@@ -301,6 +315,7 @@ func TestSuspensionIsRenewedAfterAnIdlePeriod(t *testing.T) {
 }
 
 func TestRowThatIsHotAfterAnIdlePeriodGetsBatches(t *testing.T) {
+	tier.From(t, tier.CI)
 	slow, hot := payments(0, "a", "b"), payments(0, "a", "b")
 	slow.hot, slow.statement = 0, 30*ms
 	for _, hot.hotAt = range [][]string{{"b"}, {"a", "b"}} {

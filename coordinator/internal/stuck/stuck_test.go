@@ -1,3 +1,5 @@
+//test:race
+
 package stuck_test
 
 import (
@@ -12,9 +14,11 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestStuckDeliveriesAreListedRetriedAndResolved(t *testing.T) {
+	tier.From(t, tier.CI)
 	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
 		bad := r.CommitUndeliverable(30, participanttest.Answer{Err: &participants.Undeliverable{Err: ct.ErrRejected}})
 		time.Sleep(time.Hour)

@@ -1,3 +1,5 @@
+//test:race
+
 package templates_test
 
 import (

@@ -23,6 +23,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var (
@@ -174,6 +175,7 @@ func TestADamagedStoreGivesNoWrongAnswer(t *testing.T) {
 }
 
 func TestTheScrubFindsDamageAndTheStoreStaysClosed(t *testing.T) {
+	tier.From(t, tier.CI)
 	for want, damage := range map[string]func(*fixture) error{
 		"59 transactions": func(f *fixture) error {
 			return f.Store.records.Delete(recordKey(f.records[7].ID, 8), pebble.NoSync)
@@ -219,6 +221,7 @@ func (f *fixture) expire(before txn.Time) {
 }
 
 func TestASweepDuringAScrubIsNotDamage(t *testing.T) {
+	tier.From(t, tier.CI)
 	for sweepAt := range 4 { // both walks have two stretches
 		synctest.Test(t, func(t *testing.T) {
 			f := newFixture(t, vfs.NewMem())

@@ -11,11 +11,13 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // The power fails before each write while a store is created, flushed and reopened, which makes
 // Pebble start a new manifest. Any part of the unsynced files and directory entries may survive.
 func TestTheStoreOpensAfterAPowerCutAtAnyWrite(t *testing.T) {
+	tier.From(t, tier.CI)
 	const outcomes = 12 // of each power cut
 	open := func(disk vfs.FS) (*Store, error) {
 		return Open(Options{FS: disk, Dir: "history", Logger: hclog.NewNullLogger(), Fail: func(err error) { t.Error(err) }})

@@ -11,11 +11,13 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // TestKeysAreFoundWhileTheyMoveToTables looks keys up while they are flushed in the background, and
 // after a restart. A store that takes itself for huge writes its tables without bloom filters.
 func TestKeysAreFoundWhileTheyMoveToTables(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, size := range map[string]int64{"with filters": 0, "without filters": 1 << 62} {
 		t.Run(name, func(t *testing.T) {
 			o := Options{FS: vfs.NewMem(), Dir: "history", Logger: hclog.NewNullLogger(), Fail: func(err error) { t.Error(err) }}

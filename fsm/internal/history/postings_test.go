@@ -17,6 +17,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // lastDigit is the term of the fixture's records.
@@ -92,6 +93,7 @@ func TestExpiredPostingsFreeTheirSpace(t *testing.T) {
 // Damage is either found at the start, or stops the node when it is read. The next start then
 // rebuilds the postings, and the history itself is never marked as damaged.
 func TestDamagedPostingsAreRebuilt(t *testing.T) {
+	tier.From(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		const dir = "history/" + postingsDir
 		disk := vfs.NewCrashableMem()

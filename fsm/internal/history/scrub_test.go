@@ -10,6 +10,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // interruptedScrub returns a store with a pass that was saved after some of its four steps.
@@ -43,6 +45,7 @@ func (f *fixture) restartScrub() *atomic.Int32 {
 }
 
 func TestTheScrubResumesAfterARestart(t *testing.T) {
+	tier.From(t, tier.CI)
 	for steps := 1; steps <= 4; steps++ {
 		t.Run(fmt.Sprint(steps), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -9,10 +9,12 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A caller must not get the old size because another one is still measuring the new size.
 func TestConcurrentCallersSeeTheSizeAfterAFlush(t *testing.T) {
+	tier.From(t, tier.CI)
 	for n := range 100 {
 		s, err := Open(Options{FS: vfs.NewMem(), Dir: "history", Logger: hclog.NewNullLogger(), Fail: func(err error) { t.Error(err) }})
 		must(t, err)

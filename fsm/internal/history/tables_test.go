@@ -11,10 +11,13 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A false alarm would keep a healthy node from starting, whatever flushes and compactions have made of its tables.
 func TestIntactTablesPassTheCheck(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Logf("-history.seed=%d", *seed)
 	synctest.Test(t, func(t *testing.T) {
 		random := rand.New(rand.NewPCG(*seed, 0))

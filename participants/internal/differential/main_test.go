@@ -39,27 +39,28 @@ func engines(t testing.TB) []databases.Engine {
 }
 
 func TestDecreeAllowsOnlyWhatTheServerAllows(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Logf("DECREE_TEST_SEED=%d", testseed.Get())
 	for _, engine := range engines(t) {
 		t.Run(engine.String(), func(t *testing.T) {
 			server := databases.ForTest(t, engine, databases.Options{})
 			random := func() *rand.Rand { return rand.New(rand.NewPCG(uint64(testseed.Get()), uint64(engine))) }
-			t.Run("values", func(t *testing.T) { compareValues(t, open(t, server, ""), random(), tier.Size(1, 3, 20, 200)) })
-			t.Run("default level", func(t *testing.T) { compareRaces(t, open(t, server, ""), random(), tier.Size(30, 250, 600, 3000)) })
-			t.Run("outside application", func(t *testing.T) { compareOutsiders(t, server, random(), tier.Size(4, 16, 40, 400)) })
+			t.Run("values", func(t *testing.T) { compareValues(t, open(t, server, ""), random(), tier.Size(3, 3, 20, 200)) })
+			t.Run("default level", func(t *testing.T) { compareRaces(t, open(t, server, ""), random(), tier.Size(100, 100, 600, 3000)) })
+			t.Run("outside application", func(t *testing.T) { compareOutsiders(t, server, random(), tier.Size(8, 8, 40, 400)) })
 			t.Run("batches", func(t *testing.T) {
 				server := server
 				if engine == databases.MariaDB { // With its default, most inserts and all triggers would run alone.
 					server = databases.ForTest(t, engine, databases.Options{Settings: map[string]string{"innodb_autoinc_lock_mode": "2"}})
 				}
-				compareBatches(t, server, random(), tier.Size(1, 3, 10, 100))
+				compareBatches(t, server, random(), tier.Size(1, 1, 10, 100))
 			})
 			others := []string{"read committed", "serializable"}
 			if engine == databases.Postgres {
 				others[0] = "repeatable read"
 			}
 			for _, level := range others {
-				t.Run(level, func(t *testing.T) { compareRaces(t, open(t, server, level), random(), tier.Size(5, 20, 150, 1000)) })
+				t.Run(level, func(t *testing.T) { compareRaces(t, open(t, server, level), random(), tier.Size(20, 20, 150, 1000)) })
 			}
 		})
 	}

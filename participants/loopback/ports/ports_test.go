@@ -9,6 +9,8 @@ import (
 	"runtime"
 	"sync"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestAnAddressIsGivenOutOnce(t *testing.T) {
@@ -35,6 +37,7 @@ func TestAnAddressInUseIsNotGivenOut(t *testing.T) {
 
 // A child process holds a copy of every socket between its fork and its exec.
 func TestCheckedAddressesAreFreeWhileChildrenStart(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Setenv("GORACE", "atexit_sleep_ms=0") // With -race, each child would sleep for a second.
 	var starters sync.WaitGroup
 	for range 4 {

@@ -20,6 +20,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // members returns the processes whose working directory is in dir.
@@ -85,6 +86,7 @@ func nothingOf(t *testing.T, dir string) {
 }
 
 func TestCloseLeavesNothing(t *testing.T) {
+	tier.From(t, tier.CI)
 	forEach(t, func(t *testing.T, e Engine) {
 		s, err := Start(t.Context(), e, Options{})
 		must(t, err)
@@ -104,6 +106,7 @@ func TestCloseLeavesNothing(t *testing.T) {
 }
 
 func TestCancelledStartLeavesNothing(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Setenv("XDG_CACHE_HOME", t.TempDir()) // the installation is part of the start
 	forEach(t, func(t *testing.T, e Engine) {
 		dir := reachable(t, filepath.Join(t.TempDir(), "s"))
@@ -131,6 +134,7 @@ func TestCancelledStartLeavesNothing(t *testing.T) {
 
 // Two concurrent starts both create the missing template, and both succeed.
 func TestTemplateIsCreatedAtomically(t *testing.T) {
+	tier.From(t, tier.Verify)
 	cache := t.TempDir()
 	t.Setenv("XDG_CACHE_HOME", cache)
 	forEach(t, func(t *testing.T, e Engine) {
@@ -161,6 +165,7 @@ func TestTemplateIsCreatedAtomically(t *testing.T) {
 // TestNothingOutlivesAKilledProcess starts a process that starts servers, and kills
 // it with SIGKILL at a bad moment.
 func TestNothingOutlivesAKilledProcess(t *testing.T) {
+	tier.From(t, tier.Verify)
 	if moment := os.Getenv(momentVariable); moment != "" {
 		runStarter(t, moment)
 		return

@@ -19,6 +19,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestMain(m *testing.M) { os.Exit(Run(m)) }
@@ -68,6 +69,7 @@ var prepare = map[Engine]string{
 var commit = map[Engine]string{Postgres: "COMMIT PREPARED 'g'", MariaDB: "XA COMMIT 'g'", MySQL: "XA COMMIT 'g'"}
 
 func TestPreparedSurvivesKillAndStop(t *testing.T) {
+	tier.From(t, tier.CI)
 	forEach(t, func(t *testing.T, e Engine) {
 		s := ForTest(t, e, Options{})
 		db := FreshDatabase(t, s)
@@ -90,6 +92,7 @@ func TestPreparedSurvivesKillAndStop(t *testing.T) {
 }
 
 func TestSuspendedServerDoesNotRespond(t *testing.T) {
+	tier.From(t, tier.Verify)
 	forEach(t, func(t *testing.T, e Engine) {
 		s := ForTest(t, e, Options{})
 		must(t, s.Suspend())
@@ -116,6 +119,7 @@ func TestSuspendedServerDoesNotRespond(t *testing.T) {
 }
 
 func TestSettings(t *testing.T) {
+	tier.From(t, tier.Verify)
 	own := map[Engine]map[string]string{
 		Postgres: {"max_prepared_transactions": "0", "application_name": "it's"},
 		MariaDB:  {"max_connections": "17"},
@@ -148,6 +152,7 @@ func TestSettings(t *testing.T) {
 
 // A killed server restarts on the same port, with its data.
 func TestPort(t *testing.T) {
+	tier.From(t, tier.Verify)
 	driver := map[Engine]string{Postgres: "pgx", MariaDB: "mysql", MySQL: "mysql"}
 	forEach(t, func(t *testing.T, e Engine) {
 		port := int(netip.MustParseAddrPort(ports.ForTest(t)).Port())
@@ -174,6 +179,7 @@ func TestPort(t *testing.T) {
 }
 
 func TestBadSettingErrorIncludesTheLog(t *testing.T) {
+	tier.From(t, tier.CI)
 	bad := map[Engine]map[string]string{Postgres: {"fsynk": "on"}, MariaDB: {"no_such_variable": "1"}, MySQL: {"no_such_variable": "1"}}
 	forEach(t, func(t *testing.T, e Engine) {
 		dir := filepath.Join(t.TempDir(), "s")
@@ -200,6 +206,7 @@ func reachable(t *testing.T, dir string) string {
 }
 
 func TestServerUsesTheGivenDirectory(t *testing.T) {
+	tier.From(t, tier.CI)
 	dir := reachable(t, filepath.Join(t.TempDir(), "s"))
 	s, err := Start(t.Context(), Postgres, Options{Dir: dir})
 	must(t, err)
@@ -222,6 +229,7 @@ func TestServerUsesTheGivenDirectory(t *testing.T) {
 }
 
 func TestOperationsFailInTheWrongState(t *testing.T) {
+	tier.From(t, tier.CI)
 	s := ForTest(t, Postgres, Options{})
 	wrong := func(what string, err error) {
 		t.Helper()

@@ -6,9 +6,12 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestRestartRemovesStaleRedo(t *testing.T) {
+	tier.From(t, tier.CI)
 	s := ForTest(t, MariaDB, Options{})
 	database := FreshDatabase(t, s)
 	must(t, s.Exec(t.Context(), database, "CREATE TABLE t (n INT)"))

@@ -7,7 +7,7 @@ import (
 )
 
 func TestPromotedReplicaLacksWhatItDidNotReceive(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	forEach(t, func(t *testing.T, e Engine) {
 		ctx := t.Context()
 		primary := PrimaryForTest(t, e, Options{})

@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/service"
 )
 
@@ -60,6 +61,7 @@ func these(all ...response) []response { return all }
 
 // TestDocumentedErrors checks the manual's registrations against the providers' documented errors.
 func TestDocumentedErrors(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, groups := range map[string][]documented{
 		"stripe": append(stripeCreateErrors(), stripeDeliveryErrors()...), browser: append(stripeRetrieveErrors(), stripeDeliveryErrors()...),
 		"paypal": paypalErrors(), "adyen": adyenErrors(), "square": squareErrors(),

@@ -10,6 +10,7 @@ import (
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var apis = map[string]func() api{
@@ -93,6 +94,7 @@ var (
 )
 
 func TestPaymentRegistrations(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, name := range []string{"stripe", "paypal", "adyen", "square"} {
 		for _, s := range paymentScenarios {
 			t.Run(name+"/"+s.name, func(t *testing.T) { s.run(t, name) })
@@ -101,6 +103,7 @@ func TestPaymentRegistrations(t *testing.T) {
 }
 
 func TestPaymentConfirmedInBrowser(t *testing.T) {
+	tier.From(t, tier.CI)
 	leftAlone, noUndo := outcome{txn.Abort, "clean", held}, map[operation]int{commit: 0, abort: 0}
 	for _, s := range []scenario{
 		{name: "commit", want: paid, requests: map[operation]int{prepare: 1, commit: 1, abort: 0}},

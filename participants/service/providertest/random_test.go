@@ -99,6 +99,7 @@ var faultRates = []struct {
 // exactly once, or leave nothing behind, or be flagged for an operator. The seed fixes
 // the orders and the sequence of faults, but not how goroutines interleave.
 func TestRandomProviders(t *testing.T) {
+	tier.From(t, tier.CI)
 	seed, orders := *seedFlag, *ordersFlag
 	fmt.Printf("TestRandomProviders: -providers.seed=%d -providers.orders=%d\n", seed, orders) // A panic would lose t.Log.
 	var mu sync.Mutex

@@ -15,6 +15,7 @@ import (
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 const signingKey = "0123456789abcdefghijklmn"
@@ -53,6 +54,7 @@ func validSignature(_ *provider, r *request) bool {
 // TestWebhookSurvivesDaysOfDowntime takes the receiver down in a different way on each day. Raft's heartbeats make
 // virtual days expensive, so the cluster runs for a minute of each day, with a failover, and is stopped for the rest.
 func TestWebhookSurvivesDaysOfDowntime(t *testing.T) {
+	tier.From(t, tier.CI)
 	e := readExample(t, "webhook", urlOf("webhook"))
 	synctest.Test(t, func(t *testing.T) {
 		p := newProvider(webhook())

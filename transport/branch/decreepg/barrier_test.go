@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/branch"
 	"github.com/decree-tx/decree/transport/branch/branchtest"
 	"github.com/decree-tx/decree/transport/branch/decreepg"
@@ -18,6 +19,7 @@ import (
 
 // A server with fsync off is rejected, and synchronous_commit = off is overridden (R7).
 func TestDurability(t *testing.T) {
+	tier.From(t, tier.CI)
 	server := databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"fsync": "off"}})
 	if _, err := decreepg.NewTCC(t.Context(), newPool(t, server.DSN("postgres"), nil), &branchtest.Script[pgx.Tx]{}, branch.Config{}); err == nil || !strings.Contains(err.Error(), "fsync = on") {
 		t.Errorf("a server that does not sync: %v", err)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/branch"
 	"github.com/decree-tx/decree/transport/branch/branchtest"
 	"github.com/decree-tx/decree/transport/branch/decreepg"
@@ -127,6 +128,7 @@ func TestRunLeavesSingleConnectionIdle(t *testing.T) {
 // A branch does not vote yes until the synchronous standbys have it, regardless of the role's
 // synchronous_commit, because a failover would lose it (R7).
 func TestYesWaitsForStandbys(t *testing.T) {
+	tier.From(t, tier.CI)
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	s := branchtest.NewApplicationAt(t, kit, server)
 	standbys := func(names string) {

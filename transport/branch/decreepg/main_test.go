@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/postgres"
 	"github.com/decree-tx/decree/transport/branch"
 	"github.com/decree-tx/decree/transport/branch/branchtest"
@@ -24,10 +25,13 @@ import (
 func TestMain(m *testing.M) { os.Exit(databases.Run(m)) }
 
 // These run the shared tests. The other files have the database-specific ones.
-func TestContract(t *testing.T)    { kit.Contract(t) }
-func TestBarrier(t *testing.T)     { kit.Barrier(t) }
-func TestApplication(t *testing.T) { kit.Application(t) }
-func TestDeadlocks(t *testing.T)   { kit.Deadlocks(t) }
+func TestContract(t *testing.T) { kit.Contract(t) }
+func TestBarrier(t *testing.T)  { kit.Barrier(t) }
+func TestApplication(t *testing.T) {
+	tier.From(t, tier.CI)
+	kit.Application(t)
+}
+func TestDeadlocks(t *testing.T) { kit.Deadlocks(t) }
 
 var kit = branchtest.Kit[pgx.Tx]{
 	Engine: databases.Postgres, Driver: postgres.Driver{},

@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/proxy"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/branch"
 	"github.com/decree-tx/decree/transport/branch/branchtest"
 	"github.com/decree-tx/decree/transport/branch/decreesql"
@@ -131,6 +132,7 @@ func TestWriteToANontransactionalTableVotesNo(t *testing.T) {
 // If XA PREPARE fails, here because of a backup's lock, the branch leaves nothing behind and can
 // run again.
 func TestFailedPrepareCanBeRetried(t *testing.T) {
+	tier.From(t, tier.CI)
 	server := databases.ForTest(t, kit.Engine, databases.Options{})
 	s := branchtest.NewApplicationAt(t, kit, server)
 	db := newDB(t, s.DSN+"?lock_wait_timeout=1", nil)
@@ -327,6 +329,7 @@ func TestNextLeaderCommitsAtEveryIsolationLevel(t *testing.T) {
 // If decree has its own user, it needs the documented privilege to kill the application's sessions.
 // Without it, the abort of a hung branch fails with an error that names the privilege (R10).
 func TestDecreeEndsSessionsOfAnotherUser(t *testing.T) {
+	tier.From(t, tier.CI)
 	s := branchtest.NewApplication(t, kit)
 	user := newUser()
 	s.Exec("CREATE USER " + user + "@localhost")
@@ -355,6 +358,7 @@ func TestDecreeEndsSessionsOfAnotherUser(t *testing.T) {
 }
 
 func TestLockTimeoutCoversMetadataLocks(t *testing.T) {
+	tier.From(t, tier.CI)
 	s := branchtest.NewApplication(t, kit)
 	db, migration := newDB(t, s.DSN+"?lock_wait_timeout=777", nil), newDB(t, s.DSN, nil)
 	db.SetMaxOpenConns(1)

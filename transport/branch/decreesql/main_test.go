@@ -14,6 +14,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/mysql"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/branch"
 	"github.com/decree-tx/decree/transport/branch/branchtest"
 	"github.com/decree-tx/decree/transport/branch/decreesql"
@@ -22,10 +23,13 @@ import (
 func TestMain(m *testing.M) { os.Exit(databases.Run(m)) }
 
 // These run the shared tests. The other files have the database-specific ones.
-func TestContract(t *testing.T)    { kit.Contract(t) }
-func TestBarrier(t *testing.T)     { kit.Barrier(t) }
-func TestApplication(t *testing.T) { kit.Application(t) }
-func TestDeadlocks(t *testing.T)   { kit.Deadlocks(t) }
+func TestContract(t *testing.T) { kit.Contract(t) }
+func TestBarrier(t *testing.T)  { kit.Barrier(t) }
+func TestApplication(t *testing.T) {
+	tier.From(t, tier.CI)
+	kit.Application(t)
+}
+func TestDeadlocks(t *testing.T) { kit.Deadlocks(t) }
 
 var kit = branchtest.Kit[*sql.Tx]{
 	Engine: databases.MySQLOrMariaDB(), Driver: mysql.Driver{},

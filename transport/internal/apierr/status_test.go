@@ -1,3 +1,5 @@
+//test:race
+
 // These tests check that every error, however it is wrapped, maps to one code and one reason, and
 // that the SDK converts the reason to the matching sentinel error.
 package apierr

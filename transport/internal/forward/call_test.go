@@ -1,3 +1,5 @@
+//test:race
+
 // These tests run in virtual time without a network. They check how long a call waits, that its
 // response arrives before the client's deadline and claims no more than is known (R5).
 package forward

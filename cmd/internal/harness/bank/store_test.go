@@ -26,6 +26,7 @@ import (
 	"github.com/decree-tx/decree/participants/kv"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/statements"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 	"github.com/decree-tx/decree/transport/certs"
@@ -263,6 +264,7 @@ func (d database) prepared(b marker.Branch) {
 }
 
 func TestDatabasesAsAccountStores(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, e := range []databases.Engine{databases.Postgres, databases.MySQLOrMariaDB()} {
 		t.Run(e.String(), func(t *testing.T) {
 			d := openDatabase(t, e)

@@ -73,6 +73,7 @@ func runUntil(t *testing.T, cfg Config, out *transcript.Buffer, texts ...string)
 }
 
 func TestBank(t *testing.T) {
+	tier.From(t, tier.Verify)
 	out := &transcript.Buffer{}
 	cfg := short(t, out)
 	cfg.minTransfers = 200
@@ -105,6 +106,7 @@ func TestBank(t *testing.T) {
 
 // TestBankWithFailovers kills the leader under load, over TLS.
 func TestBankWithFailovers(t *testing.T) {
+	tier.From(t, tier.Verify)
 	out := &transcript.Buffer{}
 	cfg := short(t, out)
 	cfg.KillLeaderEvery, cfg.TLS = minBetweenKills, true
@@ -129,6 +131,7 @@ func seedOfAllKinds(cfg Config, n int) uint64 {
 // TestBankWithFaults injects overlapping faults of every kind, and includes MySQL if it is
 // installed. The full test repeats this over TLS.
 func TestBankWithFaults(t *testing.T) {
+	tier.From(t, tier.CI)
 	const faults = 12
 	var ends []string
 	for n := range faults {
@@ -153,6 +156,7 @@ func TestBankWithFaults(t *testing.T) {
 
 // Partitions must cause failovers. Reaching the requested number ends the run, and too few fail it.
 func TestBankStopsAfterEnoughFailovers(t *testing.T) {
+	tier.From(t, tier.Verify)
 	out := &transcript.Buffer{}
 	cfg := short(t, out)
 	cfg.For, cfg.Faults, cfg.FaultEvery, cfg.Failovers = time.Hour, []Kind{Partition}, time.Second, 2
@@ -172,6 +176,7 @@ func TestBankStopsAfterEnoughFailovers(t *testing.T) {
 // A participant is cut off from all nodes for longer than the short client timeout. Some clients
 // must get no outcome until the end of the run.
 func TestCutLinksCauseUnknownOutcomes(t *testing.T) {
+	tier.From(t, tier.Verify)
 	out := &transcript.Buffer{}
 	cfg := short(t, out)
 	cfg.Faults, cfg.FaultEvery = []Kind{CutLink}, 3*shortTimeout
@@ -188,6 +193,7 @@ func TestCutLinksCauseUnknownOutcomes(t *testing.T) {
 // After the transfers, the test leaves a prepared transaction in a database that nothing will
 // finish.
 func TestAuditDetectsALeftoverPreparedTransaction(t *testing.T) {
+	tier.From(t, tier.Verify)
 	out := &transcript.Buffer{}
 	cfg := short(t, out)
 	cfg.For, cfg.recovery = time.Second, 2*time.Second
@@ -241,6 +247,7 @@ func execute(ctx context.Context, dir, store string, statements ...string) error
 // The history has both a commit and an abort for one order. The violation must be detected and
 // saved.
 func TestForgedResponseIsDetected(t *testing.T) {
+	tier.From(t, tier.CI)
 	h := linearizability.NewRecorder()
 	h.Begin(0, linearizability.Run, "t1")(linearizability.Committed, "", "")
 	h.Begin(1, linearizability.Run, "t1")(linearizability.Aborted, "", "forged")
@@ -264,6 +271,7 @@ func TestForgedResponseIsDetected(t *testing.T) {
 
 // TestAuditDetectsMissingMoney steals a coin from a database when the traffic is over.
 func TestAuditDetectsMissingMoney(t *testing.T) {
+	tier.From(t, tier.CI)
 	out := &transcript.Buffer{}
 	cfg := short(t, out)
 	cfg.For = time.Second
@@ -298,6 +306,7 @@ func TestAuditDetectsMissingMoney(t *testing.T) {
 // TestInterruptedRunCleansUp stops the test at several moments, as ctrl-C does. Once money has
 // moved, it is audited.
 func TestInterruptedRunCleansUp(t *testing.T) {
+	tier.From(t, tier.Verify)
 	for moment, audited := range map[string]bool{"starting PostgreSQL": false, "everything is running": false, "workers are moving money": true, "fault 1: ": true} {
 		t.Run(moment, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
@@ -324,6 +333,7 @@ func TestInterruptedRunCleansUp(t *testing.T) {
 // TestKilledRunLeavesNothingBehind kills the whole bank with SIGKILL and finds neither processes
 // nor files of it.
 func TestKilledRunLeavesNothingBehind(t *testing.T) {
+	tier.From(t, tier.Verify)
 	databases.Require(t, databases.Postgres, databases.MySQLOrMariaDB())
 	// Its path is short enough for sockets, and open to the servers' accounts.
 	home, err := os.MkdirTemp("/tmp", "decree-bank-test-")

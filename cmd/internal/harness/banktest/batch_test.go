@@ -63,6 +63,7 @@ type batchedBank struct {
 // TestBatchedBankMatchesItsReplay moves money to and from a hot account while leaders and databases fail. Each
 // fault waits until batches commit again, because a queue can suspend batching.
 func TestBatchedBankMatchesItsReplay(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Run("PostgreSQL", func(t *testing.T) { runBatchedBank(t, databases.Postgres) })
 	t.Run("MySQL", func(t *testing.T) { runBatchedBank(t, databases.MySQLOrMariaDB()) })
 }

@@ -93,6 +93,7 @@ func shortRun(engine databases.Engine) []string {
 
 // A seed repeats the operations and their variants, but not their timing against the transfers.
 func TestRandomDBAOperationsReportExactlyTheLostCommits(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for _, engine := range []databases.Engine{databases.Postgres, databases.MySQLOrMariaDB()} {
 		t.Run(engine.String(), func(t *testing.T) {

@@ -26,6 +26,7 @@ import (
 // leaders are killed and paused. Ordinary transactions that run the same queries show that the load
 // is able to produce a wrong total.
 func TestConsistentReadsNeverShowAWrongTotal(t *testing.T) {
+	tier.From(t, tier.CI)
 	reads, faults := tier.Size(300, 300, 2000, 10_000), tier.Size(2, 2, 6, 30)
 	r := &readers{testBank: startSQLBank(t, 200), direct: map[*localcluster.Node]*client.Client{}}
 	for _, n := range r.Cluster.Nodes {

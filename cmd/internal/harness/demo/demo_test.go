@@ -9,6 +9,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/participanttest/transcript"
 )
 
@@ -44,6 +45,7 @@ func TestDemo(t *testing.T) {
 
 // TestDemoStopped stops the demo at several moments, as ctrl-C does.
 func TestDemoStopped(t *testing.T) {
+	tier.From(t, tier.Verify)
 	for _, moment := range []string{"starting three nodes", "opened the accounts", "both banks have prepared it", "a new leader responded"} {
 		t.Run(moment, func(t *testing.T) {
 			dir := t.TempDir()

@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests apply each fault to a small child process. The fault must take effect, end when it is
@@ -266,6 +267,7 @@ func TestPause(t *testing.T) {
 }
 
 func TestFill(t *testing.T) {
+	tier.From(t, tier.CI)
 	m := support(t)
 	needs(t, "a disk to fill", m.Fill)
 	for name, make := range map[string]func(*localcluster.Supervisor, string, int64) (*Disk, error){"memory": MemoryDisk, "image": ImageDisk} {
@@ -292,6 +294,7 @@ func TestFill(t *testing.T) {
 
 // Space that is freed during the fault must be filled again.
 func TestKeepFull(t *testing.T) {
+	tier.From(t, tier.CI)
 	m := support(t)
 	needs(t, "a disk to fill", m.Fill)
 	s := supervise(t)
@@ -319,6 +322,7 @@ func TestKeepFull(t *testing.T) {
 
 // Synced data must survive, and the writer must resume. Probe checks that unsynced data is lost.
 func TestLosePower(t *testing.T) {
+	tier.From(t, tier.CI)
 	needs(t, "power", support(t).Power)
 	s := supervise(t)
 	d, err := ImageDisk(s, "writer", probeDisk)
@@ -445,6 +449,7 @@ func own() error {
 
 // TestNothingOutlivesAKilledOwner kills an owner of faults.
 func TestNothingOutlivesAKilledOwner(t *testing.T) {
+	tier.From(t, tier.CI)
 	m := support(t)
 	needs(t, "power", m.Power)
 	needs(t, "fsync", m.Sync)

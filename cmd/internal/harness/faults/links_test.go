@@ -10,6 +10,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // pair is a forwarding process and an echo process with a proxy between them, and a connection to
@@ -99,6 +100,7 @@ func (p *pair) hearNothing(t *testing.T) {
 
 // Each kind of cut must hold data back, and deliver it later on the same connection.
 func TestLinks(t *testing.T) {
+	tier.From(t, tier.CI)
 	needs(t, "links", support(t).Links)
 	for name, cut := range map[string]func(l *Links) Undo{
 		"requests": func(l *Links) Undo { return l.Cut("ask", "echo") },

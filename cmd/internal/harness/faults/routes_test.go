@@ -8,9 +8,11 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestWrongRoutesLastUntilTheyAreUndone(t *testing.T) {
+	tier.From(t, tier.CI)
 	s := supervise(t)
 	right, wrong := addresses(t, s)
 	start(t, s, "right", "echo", right)

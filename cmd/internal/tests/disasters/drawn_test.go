@@ -72,6 +72,7 @@ func drawRound(seed uint64) []disaster {
 }
 
 func TestDrawnDisasters(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for n := range uint64(*rounds) {
 		for _, d := range drawRound(*seed + n) {

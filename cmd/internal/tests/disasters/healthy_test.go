@@ -8,12 +8,14 @@ import (
 
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // findingMessage is what a leader logs about unknown marker rows, whether or not it halts.
 const findingMessage = "a database has commits that the log lacks"
 
 func TestFullRestartsDoNotHalt(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	w := newWorld(t)
 	stop := w.startTraffic()
@@ -35,6 +37,7 @@ func TestFullRestartsDoNotHalt(t *testing.T) {
 }
 
 func TestStrayMarkerRowAndAFailoverDoNotHalt(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	w := newWorld(t)
 	w.payNew(kinds...)
@@ -49,6 +52,7 @@ func TestStrayMarkerRowAndAFailoverDoNotHalt(t *testing.T) {
 }
 
 func TestRehearsalDoesNotStopProduction(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	w := newWorld(t)
 	stop := w.startTraffic()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -17,6 +18,7 @@ import (
 const someCommits = 200
 
 func TestOldVolumesKeepRunningIfToldToWarn(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	w := newWorld(t, "--on-lost-log=warn")
 	stop := w.startTraffic()

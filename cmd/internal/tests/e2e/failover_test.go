@@ -17,12 +17,16 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/testseed"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestLeaderFailsAtEachStep(t *testing.T) {
 	t.Parallel()
 	for _, cells := range []string{"*/kill/leader", "*/stop/leader"} {
 		t.Run(cells, func(t *testing.T) {
+			if cells == "*/stop/leader" {
+				tier.From(t, tier.Verify)
+			}
 			var told bytes.Buffer
 			cfg := chaos.Config{Binary: build(t, "failpoints"), Only: cells, Require: true, Seed: testseed.Get(), Out: &told}
 			result, err := chaos.Run(t.Context(), cfg)
@@ -39,6 +43,7 @@ func TestLeaderFailsAtEachStep(t *testing.T) {
 
 // An interrupted or killed "decree-lab chaos" must leave no directory or mount behind.
 func TestChaosLeavesNothing(t *testing.T) {
+	tier.From(t, tier.Verify)
 	binary := build(t, "failpoints")
 	lab := testcluster.Binary(t, testcluster.Lab, testcluster.Release)
 	for _, s := range []syscall.Signal{syscall.SIGINT, syscall.SIGKILL} {

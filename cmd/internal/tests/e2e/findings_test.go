@@ -111,6 +111,7 @@ func TestRelaxedDurabilityStopsPaymentsUntilItIsFixedOrAccepted(t *testing.T) {
 
 // The database is registered by release 0.6.0, which only warns about its standby.
 func TestUpgradeWithAReadReplicaStopsNoPayment(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	release, current := buildRelease(t, "0.6.0"), build(t, "")
 	c := startClusterFrom(t, release, localcluster.Config{Binary: release})

@@ -195,6 +195,7 @@ func requests(orders []*order) []*order {
 }
 
 func TestTransfersInFourLanguages(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	c := startCluster(t)
 	// A frozen machine accepts connections but never responds.

@@ -131,6 +131,7 @@ func TestRollingUpgradeCausesNoClientErrors(t *testing.T) {
 // TestHistoryOfAReleaseIsKept follows keys that are only in the newest release's history store, and no longer
 // in its log, through a mixed cluster, a rollback and the upgrade.
 func TestHistoryOfAReleaseIsKept(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	release, current := newestRelease(t), build(t, "failpoints")
 	c := startClusterFrom(t, release, frequentSnapshots())
@@ -181,6 +182,7 @@ func TestHistoryOfAReleaseIsKept(t *testing.T) {
 }
 
 func TestNodeRefusesPeersBeforeTheBaseline(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	old, current := buildRelease(t, "0.6.0"), build(t, "")
 	c := startClusterFrom(t, old, localcluster.Config{Binary: old})

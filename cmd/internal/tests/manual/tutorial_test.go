@@ -78,6 +78,7 @@ func TestTutorialScriptCleansUp(t *testing.T) {
 }
 
 func TestTutorialScriptCleansUpAfterAnInterruptedStart(t *testing.T) {
+	tier.From(t, tier.Verify)
 	term := newTutorialTerminal(t)
 	cmd := term.background(fmt.Sprintf("exec scripts/tutorial.sh -p %d start", term.base), "test -d data/tutorial/postgres/orders")
 	databases, err := os.Readlink(filepath.Join(term.dir, "data/tutorial/postgres"))

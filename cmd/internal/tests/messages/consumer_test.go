@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -25,6 +26,7 @@ const consumerExample = "transport/examples/consumer"
 // The example consumer reads the whole stream twice, as if its acknowledgements had been lost, and
 // decree's leader is killed in between.
 func TestExampleConsumerAppliesEachMessageOnce(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := brokers.NATS(t, "")
 	conn, err := nats.Connect(server.Address)

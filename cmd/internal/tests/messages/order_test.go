@@ -29,6 +29,7 @@ const (
 // Each transaction increments its key's row in PostgreSQL and publishes the new number. In each
 // round, the broker is killed while decree publishes, and the leader while the backlog drains.
 func TestMessagesArriveInCommitOrderThroughCrashes(t *testing.T) {
+	tier.From(t, tier.CI)
 	messages, keys, rounds := tier.Size(400, 400, 2000, 20_000), tier.Size(10, 10, 100), tier.Size(1, 1, 2, 5)
 	postgres := databases.ForTest(t, databases.Postgres, databases.Options{})
 	for _, driver := range drivers {

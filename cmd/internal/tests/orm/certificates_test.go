@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -26,6 +27,7 @@ func newCertificates(t *testing.T) *testcerts.Certificates {
 
 // Like TestEndpointForms, this test is not parallel.
 func TestClientCertificateIsRenewed(t *testing.T) {
+	tier.From(t, tier.Verify)
 	languages := stacks("psycopg", "asyncpg", "pg", "jdbc", "sql")
 	skipIfEmpty(t, languages)
 	installAll(t, languages)

@@ -13,6 +13,7 @@ import (
 
 // This test is not parallel, because a new JVM's first TLS request can time out under the other tests' load.
 func TestEndpointForms(t *testing.T) {
+	tier.From(t, tier.Verify)
 	languages := stacks("psycopg", "pg", "jdbc", "sql")
 	skipIfEmpty(t, languages)
 	installAll(t, languages)

@@ -28,6 +28,7 @@ import (
 // It does not run in parallel. With a small share of the processor, the checkouts would spend their
 // timeouts in the queue for the example's ten connections.
 func TestFastAPIExample(t *testing.T) {
+	tier.From(t, tier.Verify)
 	skipIfEmpty(t, stacks("sqlalchemy-async"))
 	const shoppers, products, plenty, scarce = 200, 20, 1_000_000, 5
 	failovers := tier.Size(1, 1, 2, 10)

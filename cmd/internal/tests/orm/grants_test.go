@@ -8,6 +8,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
 )
@@ -15,6 +16,7 @@ import (
 // TestAccessByParticipant runs one stack of each library as a client that the access file limits.
 // It is not parallel, because a new JVM's first TLS request can time out under the other tests' load.
 func TestAccessByParticipant(t *testing.T) {
+	tier.From(t, tier.CI)
 	selected := stacks("psycopg", "pg", "gorm", "jdbc")
 	skipIfEmpty(t, selected)
 	token, line := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})

@@ -93,6 +93,7 @@ func testJTARules(t *testing.T, w *world, p *program) {
 
 // TestJavaLibrary runs the JUnit tests that need databases, also with the last release's library and with its server.
 func TestJavaLibrary(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	skipIfEmpty(t, stacks(names(javaStacks)...))
 	current, tests := must(t, installed.decree), filepath.Join(installed.dir, "java")
@@ -116,6 +117,7 @@ func addTestsModule(t *testing.T, library string) []string {
 
 // TestJavaLibraryOnSpringBoot3 runs the starter's tests with the same jars on the oldest supported Spring Boot.
 func TestJavaLibraryOnSpringBoot3(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	skipIfEmpty(t, stacks(names(javaStacks)...))
 	tests := filepath.Join(t.TempDir(), "tests")

@@ -18,6 +18,7 @@ import (
 const jmsListeners = 4
 
 func TestJMS(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	skipIfEmpty(t, stacks("spring-data-jpa"))
 	project := buildJMSProject(t, "decree")

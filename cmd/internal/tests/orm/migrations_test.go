@@ -7,11 +7,13 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/operatortoken"
 )
 
 // TestJavaMigrations starts Spring applications with Flyway and Liquibase on new databases, before and after they are registered.
 func TestJavaMigrations(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	skipIfEmpty(t, stacks(names(javaStacks)...))
 	java := must(t, installed.java)

@@ -94,6 +94,7 @@ func testNodeAdapters(t *testing.T, w *world) {
 
 // TestNodeUnitTests runs the library's own tests, which need a decree binary.
 func TestNodeUnitTests(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	skipIfEmpty(t, stacks(names(nodeStacks)...))
 	node := must(t, installed.node)

@@ -11,12 +11,14 @@ import (
 )
 
 func TestPostgreSQL(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	testStacks(t, databases.Postgres, stacksOn(databases.Postgres))
 }
 
 // In this test "billing" is on MySQL, and "orders" stays on PostgreSQL.
 func TestMySQL(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	testStacks(t, databases.MySQL, stacksOn(databases.MySQL))
 }
@@ -87,6 +89,7 @@ func forEach(t *testing.T, programs []*program, test func(*testing.T, *program))
 
 // MariaDB keeps a prepared branch attached to its session, so an ORM cannot finish its block.
 func TestMariaDBIsRejected(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	skipIfEmpty(t, stacks("knex", "gorm"))
 	w := startWorld(t, databases.MariaDB, localcluster.Config{Nodes: 1})

@@ -15,11 +15,13 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // TestSaturatedPooler gives several workers one server connection for each database. They share it
 // with another application that follows rule 8, so any wait out of order ends in a deadlock.
 func TestSaturatedPooler(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	const blocks, workers = 24, 4
 	stacks := stacksOn(databases.Postgres)

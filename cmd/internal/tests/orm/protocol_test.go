@@ -11,11 +11,13 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 // TestBranchesWithoutALibrary runs the statements that :begin and :enlist return.
 func TestBranchesWithoutALibrary(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	w := startWorld(t, databases.Postgres, localcluster.Config{Nodes: 1})
 	check(t, w.orders.server.Exec(t.Context(), orders, "REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC"))

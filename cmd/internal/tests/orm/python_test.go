@@ -59,6 +59,7 @@ func (in *installation) installPython(name, requirement string) (launcher, error
 
 // pip installs the last commit here, so this test does not see uncommitted changes.
 func TestPythonLibraryInstallsFromAGitURL(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	skipIfEmpty(t, stacks("psycopg"))
 	w := startWorld(t, databases.Postgres, localcluster.Config{Nodes: 1})
@@ -70,6 +71,7 @@ func TestPythonLibraryInstallsFromAGitURL(t *testing.T) {
 
 // TestPythonUnitTests runs the library's own tests, which need a decree binary and two databases.
 func TestPythonUnitTests(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	skipIfEmpty(t, stacks(names(pythonStacks)...))
 	python := must(t, installed.python)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // installRuby returns the program that loads the code of the manual's page, and runs its example as it starts.
@@ -28,6 +29,7 @@ func rubyOrder(id int64, more ...step) request {
 
 // TestRubyWrapperOfTheManual has "orders" on PostgreSQL and "billing" on MySQL.
 func TestRubyWrapperOfTheManual(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	if *onlyStacks != "" && !slices.Contains(strings.Split(*onlyStacks, ","), "activerecord") {
 		skipIfEmpty(t, nil)

@@ -27,6 +27,7 @@ import (
 // TestSpringExample kills the example when one database has committed and the other has not, and
 // never starts it again. Narayana's log goes with the process, as it does in a pod without a volume.
 func TestSpringExample(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	skipIfEmpty(t, stacks("spring-data-jpa"))
 	for _, manager := range []string{"decree", "narayana"} {

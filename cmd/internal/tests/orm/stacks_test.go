@@ -23,12 +23,8 @@ var goStacks = []support{
 	{name: "pq", postgres: true, long: true}, // database/sql with lib/pq instead of pgx
 }
 
-// quickStacks are the stacks that CI runs. They include each implementation of the calls
-// to decree. The libraries' own tests still run, with their adapters.
-var quickStacks = map[databases.Engine][]string{
-	databases.Postgres: {"django+pgbouncer", "sqlalchemy-async", "knex", "jdbc", "gorm", "pgx"},
-	databases.MySQL:    {"sqlalchemy", "typeorm", "sql"},
-}
+// stacksOfCI has one stack for each language. The libraries' own tests also run there, with their adapters.
+var stacksOfCI = []string{"django+pgbouncer", "knex", "jdbc", "gorm"}
 
 func names(list []support) (all []string) {
 	for _, s := range list {
@@ -58,8 +54,8 @@ func stacksOn(engine databases.Engine) []stack {
 	if *programCommand != "" && *onlyStacks != "" {
 		return stacks(strings.Split(*onlyStacks, ",")...)
 	}
-	if tier.Current() < tier.Verify && *onlyStacks == "" {
-		return stacks(quickStacks[engine]...)
+	if engine == databases.Postgres && tier.Current() < tier.Verify && *onlyStacks == "" {
+		return stacks(stacksOfCI...)
 	}
 	return stacks(names(slices.DeleteFunc(slices.Concat(pythonStacks, nodeStacks, javaStacks, goStacks), func(s support) bool {
 		works := s.postgres && engine == databases.Postgres || s.mysql && engine == databases.MySQL

@@ -21,6 +21,7 @@ import (
 // of the checkout, and checks the programs' output and the databases' rows. It is not parallel,
 // because the tutorial's nodes have the default Raft timeouts, which the other tests' load would exceed.
 func TestTutorialPrograms(t *testing.T) {
+	tier.From(t, tier.Verify)
 	selected := stacks("psycopg", "pg", "gorm", "jdbc") // One stack stands for each language.
 	if tier.Current() < tier.Verify {
 		selected = stacks("psycopg")

@@ -14,6 +14,7 @@ import (
 // TestJavaXAResources runs the JUnit tests of XA resources. They have their own cluster because they cause damage,
 // and they all run at once because many wait for recovery.
 func TestJavaXAResources(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	skipIfEmpty(t, stacks(names(javaStacks)...))
 	must(t, installed.java)

@@ -31,6 +31,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/participanttest/transcript"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -44,6 +45,9 @@ const newSession = "-- In a new session:\n"
 func TestDataOfEveryReleaseOpens(t *testing.T) {
 	stores := []string{"boltdb", "wal"}
 	versions := releases.Versions(t, repositoryRoot)
+	if tier.Current() == tier.Quick {
+		versions = versions[len(versions)-1:]
+	}
 	if *writeFlag != "" {
 		versions = []string{*writeFlag}
 		root, err := filepath.Abs(repositoryRoot)

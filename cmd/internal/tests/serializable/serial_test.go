@@ -25,6 +25,7 @@ func size() (commits, faults int) {
 }
 
 func TestSerializableParticipantsHaveNoCycles(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	history, g := runWithFaults(t, true)
 	cycles := g.cycles()
@@ -44,6 +45,7 @@ func TestSerializableParticipantsHaveNoCycles(t *testing.T) {
 
 // This shows that the workload produces the anomalies that the setting prevents.
 func TestSerializableIsolationAloneHasCycles(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	_, g := runWithFaults(t, false)
 	onCycles := 0

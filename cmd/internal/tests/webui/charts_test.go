@@ -7,11 +7,13 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A page that is opened after a failover shows what happened before it. This holds even on the
 // old leader, which lost its own samples when it was killed.
 func TestChartsShowWhatHappenedBeforeThePageLoaded(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	x := newTestCluster(t)
 	old, witness := x.leader(), x.follower()

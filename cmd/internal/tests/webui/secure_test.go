@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // securedNode is one node with TLS, and its users' tokens.
@@ -187,6 +188,7 @@ func TestOperatorTokenWithoutTLS(t *testing.T) {
 
 // The web UI reports an expired certificate, and following its advice fixes the problem.
 func TestExpiredCertificate(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	c := newSecuredNode(t)
 	p := open(t, signedOut(newBrowser(t)), c.url, look{width: 1280, height: 800, refused: true})

@@ -16,6 +16,7 @@ import (
 )
 
 func TestLiveUpdatesKeepClicksFocusAndSelection(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	x := newTestCluster(t)
 	x.traffic("50")

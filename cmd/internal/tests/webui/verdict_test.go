@@ -14,9 +14,11 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestBannerExplainsEachKindOfFailure(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	x := startNodes(t, localcluster.Config{Nodes: 3})
 	browser := newBrowser(t)

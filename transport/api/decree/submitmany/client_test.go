@@ -1,3 +1,5 @@
+//test:race
+
 // These tests check that a Client correctly reports whether an unanswered submission may have run
 // (R5). The tests in transport and transport/client cover submissions that get a response.
 package submitmany

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestMain(m *testing.M) { os.Exit(databases.Run(m)) }
@@ -67,6 +68,7 @@ func (v vectors) checkOnServer(t *testing.T, query string, exec func(string) err
 }
 
 func TestPostgreSQLAgreesWithTheSharedVectors(t *testing.T) {
+	tier.From(t, tier.CI)
 	server, v := databases.Shared(t, databases.Postgres), readVectors(t, "postgres")
 	conn, err := pgx.Connect(t.Context(), server.DSN(databases.FreshDatabase(t, server)))
 	must(t, err)

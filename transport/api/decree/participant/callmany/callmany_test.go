@@ -1,3 +1,5 @@
+//test:race
+
 package callmany_test
 
 // These tests check that a handler sees a call on a stream as it would a unary RPC, that calls do
