@@ -31,12 +31,19 @@ if df -Pk /dev/shm 2>/dev/null | awk '{ free = $4 } END { exit free < 4 * 1024 *
   export DECREE_TEST_POSTGRES_DIR=${DECREE_TEST_POSTGRES_DIR-/dev/shm}
 fi
 
+# has_quick_tests DIRECTORY fails if every test there begins by declaring a later tier. Linking it would be wasted.
+has_quick_tests() {
+  awk 'first && !/^\ttier\.From\(/ { found = 1 } { first = /^func (Test|Fuzz|Example)/ && !/^func TestMain\(/ } END { exit !found }' "$1"/*_test.go
+}
+
 # The packages with the most test code start first, so that no long one runs alone at the end.
 directories=$("$go" list -C "$module" -f '{{if or .TestGoFiles .XTestGoFiles}}{{.Dir}}{{end}}' "${patterns[@]:-./...}") || exit
 [ -n "$directories" ] || { echo "test.sh: there are no tests in ${patterns[*]}" >&2 && exit 1; }
 plain=() racing=()
 while read -r _ directory; do
-  if [[ " ${flags[*]} " == *' -race '* ]] || { [ "$DECREE_TEST_TIER" != quick ] && grep -qx '//test:race' "$directory"/*_test.go; }; then
+  if [ "$DECREE_TEST_TIER" = quick ] && ! has_quick_tests "$directory"; then
+    echo "test.sh: ${directory#"$PWD"/} has only tests of later tiers"
+  elif [[ " ${flags[*]} " == *' -race '* ]] || { [ "$DECREE_TEST_TIER" != quick ] && grep -qx '//test:race' "$directory"/*_test.go; }; then
     racing+=("$directory")
   else
     plain+=("$directory")
@@ -53,6 +60,7 @@ race() {
     -exec "'$PWD/scripts/race-exec.sh'" "$@"
 }
 
+[ $((${#plain[@]} + ${#racing[@]})) -gt 0 ] || { echo 'test.sh: no test ran; set DECREE_TEST_TIER=ci' >&2 && exit 1; }
 status=0
 [ ${#racing[@]} = 0 ] || race "${racing[@]}" &
 [ ${#plain[@]} = 0 ] || run "${plain[@]}" || status=1

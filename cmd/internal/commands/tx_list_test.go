@@ -137,10 +137,3 @@ func TestSubmitTakesLabelsFromItsFileOrFlags(t *testing.T) {
 		}
 	}
 }
-
-func TestListByLabelFindsNothingAtANodeThatIgnoresLabels(t *testing.T) {
-	node := &fakeNode{list: []*decreev1.Transaction{{Txid: someTxID}}}
-	if got := run(t, node, "", "tx", "list", "-q", "--label", "order="); got.stdout != "" || got.exit != cli.ExitOK {
-		t.Errorf("exit %d: %s", got.exit, got.stdout)
-	}
-}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -93,6 +94,7 @@ func (h *hotCounters) awaitValue(database, query, want string) {
 
 // The scan that follows the grace period is held, so the test need not measure time to show that it was not needed.
 func TestOrphanedBatchIsAbortedWithoutTheGracePeriod(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	h := startHotCounters(startCluster(t))
 	h.awaitNewestLevel()

@@ -58,6 +58,7 @@ func hasCommits(t *testing.T, m benchmark.Measured) bool {
 }
 
 func TestBench(t *testing.T) {
+	tier.From(t, tier.CI)
 	extendUntil(t, time.Second, func(window time.Duration) bool {
 		m := runBench(t, "--clients", "64", "--warmup", "500ms", "--duration", window.String()).Steps[0].Rounds[0].Decree
 		t.Logf("log %+v, CPU %+v", m.Log, m.CPU)

@@ -22,6 +22,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/commands"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -188,6 +189,7 @@ func (c *testCluster) checkKeys(ctx context.Context, n *localcluster.Node, first
 }
 
 func TestRestoreAfterEveryNodeIsLost(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := startSecuredCluster(t, frequentSnapshots())
 	ctx, cancel := context.WithTimeout(t.Context(), 3*hangTimeout)
 	defer cancel()
@@ -312,6 +314,7 @@ func TestRestoreAfterEveryNodeIsLost(t *testing.T) {
 }
 
 func TestRecoverFromALostQuorum(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Run("keys in the log", func(t *testing.T) { recoverFromALostQuorum(t, false) })
 	t.Run("keys behind a snapshot", func(t *testing.T) { recoverFromALostQuorum(t, true) })
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // scripted is a cluster that scripts/cluster.sh runs in a temporary directory.
@@ -83,6 +84,7 @@ const namelessRow = "\n- "
 
 // The tests that start nodes are not parallel, because the script's waits are short.
 func TestClusterScript(t *testing.T) {
+	tier.From(t, tier.CI)
 	s := newScripted(t)
 	if out := s.must("start"); !strings.Contains(out, " leads\n") {
 		t.Errorf("start says:\n%s", out)
@@ -128,6 +130,7 @@ func TestClusterScript(t *testing.T) {
 
 // After a reboot, stale pid files can name unrelated processes.
 func TestClusterScriptDoesNotKillUnrelatedProcesses(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	s := newScripted(t)
 	stranger := exec.Command("sleep", "600")
@@ -154,6 +157,7 @@ func TestClusterScriptDoesNotKillUnrelatedProcesses(t *testing.T) {
 
 // The node exits because its port is in use.
 func TestClusterScriptReportsWhyANodeExited(t *testing.T) {
+	tier.From(t, tier.CI)
 	s := newScripted(t)
 	other := newScripted(t)
 	other.port = s.port
@@ -177,6 +181,7 @@ func TestClusterScriptReportsWhyANodeExited(t *testing.T) {
 }
 
 func TestClusterScriptUsage(t *testing.T) {
+	tier.From(t, tier.CI)
 	s := newScripted(t)
 	for _, tt := range []struct {
 		args []string

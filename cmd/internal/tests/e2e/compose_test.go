@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // composeFile has the fields of compose.yaml that the tests use.
@@ -75,6 +76,7 @@ func (s composeService) variables(i image) map[string]string {
 }
 
 func TestComposeConfiguration(t *testing.T) {
+	tier.From(t, tier.CI)
 	compose, image := readCompose(t)
 	nodes := 0
 	for _, name := range slices.Sorted(maps.Keys(compose.Services)) {
@@ -134,6 +136,7 @@ func (n *composeNetwork) of(service, text string) string {
 var composeExec = regexp.MustCompile(`(?m)^# +docker compose exec (\w+) /decree (.*)$`)
 
 func TestComposeCommands(t *testing.T) {
+	tier.From(t, tier.CI)
 	binary := build(t, "")
 	compose, image := readCompose(t)
 	env, err := exec.LookPath("env")

@@ -13,11 +13,13 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/commands"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 func TestManualRollbackIsReportedAsDamage(t *testing.T) {
+	tier.From(t, tier.CI)
 	m := &shopTest{testCluster: startSecuredCluster(t, localcluster.Config{})}
 	postgres := databases.ForTest(t, databases.Postgres, databases.Options{})
 	m.register("orders", "postgres", postgres, orderTables)

@@ -25,11 +25,13 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 func TestAFullDiskRefusesNewTransactionsOnly(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	disk := clitest.SmallDisk(t, 64<<20)
 	c := startOnDisk(t, disk)

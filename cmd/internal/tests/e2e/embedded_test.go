@@ -12,10 +12,12 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 func TestEmbeddedFileIsTheOneThatWasRegistered(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	c := startCluster(t)
 	put := func(at *localcluster.Node, more ...string) ran {

@@ -21,6 +21,7 @@ import (
 )
 
 func TestLeaderFailsAtEachStep(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for _, cells := range []string{"*/kill/leader", "*/stop/leader"} {
 		t.Run(cells, func(t *testing.T) {

@@ -27,6 +27,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/fsm/group"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -190,6 +191,7 @@ func (g *groupClusters) killLeader(n int) *localcluster.Node {
 }
 
 func TestGroupsSurviveLeaderKillsUnderLoad(t *testing.T) {
+	tier.From(t, tier.CI)
 	g := startGroups(t)
 	g.open()
 	ctx, stop := context.WithCancel(context.Background())

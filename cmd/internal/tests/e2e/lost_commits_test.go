@@ -11,12 +11,14 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 // Each transaction returns the counter that it has incremented, so the results show the order in which they really ran.
 func TestLostCommitsAreListedInTheOrderInWhichTheyRan(t *testing.T) {
+	tier.From(t, tier.CI)
 	c, ctx := startCluster(t), t.Context()
 	c.awaitNewestLevel()
 	primary := databases.PrimaryForTest(t, databases.Postgres, databases.Options{})

@@ -12,9 +12,11 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestTheCommandsGuideAnOperatorThroughAMove(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	for driver, engine := range map[string]databases.Engine{"postgres": databases.Postgres, "mysql": databases.MySQLOrMariaDB()} {
 		t.Run(driver, func(t *testing.T) {

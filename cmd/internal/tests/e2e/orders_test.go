@@ -237,6 +237,7 @@ func (m *shopTest) bought(r client.Result, err error) {
 }
 
 func TestOrdersAndPayments(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	m := startShop(t)
 	scene := func(name string, play func(t *testing.T)) {
@@ -377,6 +378,7 @@ const toKill = "DECREE_TEST_APPLICATION"
 
 // TestApplicationToKill is the child process of killApplication, and is otherwise skipped.
 func TestApplicationToKill(t *testing.T) {
+	tier.From(t, tier.CI)
 	raw := os.Getenv(toKill)
 	if raw == "" {
 		t.Skip("it is run by TestOrdersAndPayments")

@@ -16,6 +16,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/decree-tx/decree/cmd/internal/drivers"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func readYAML(t *testing.T, out any, path ...string) {
@@ -41,10 +42,12 @@ func checked(t *testing.T, env map[string]string, args ...string) {
 }
 
 func TestSystemdConfiguration(t *testing.T) {
+	tier.From(t, tier.CI)
 	checked(t, nil, filepath.Join("..", "..", "..", "..", "scripts", "systemd", "decree.yaml"))
 }
 
 func TestKubernetesConfiguration(t *testing.T) {
+	tier.From(t, tier.CI)
 	content, err := os.ReadFile(filepath.Join("..", "..", "..", "..", "scripts", "kubernetes", "decree.yaml"))
 	if err != nil {
 		t.Fatal(err)
@@ -86,6 +89,7 @@ func TestKubernetesConfiguration(t *testing.T) {
 }
 
 func TestChartOffersEverySetting(t *testing.T) {
+	tier.From(t, tier.CI)
 	var schema struct {
 		Properties struct {
 			Settings struct{ Properties map[string]any }
@@ -107,6 +111,7 @@ func TestChartOffersEverySetting(t *testing.T) {
 }
 
 func TestChartOffersEveryDriver(t *testing.T) {
+	tier.From(t, tier.CI)
 	var node any
 	readYAML(t, &node, "scripts", "kubernetes", "chart", "values.schema.json")
 	for _, key := range strings.Fields("properties participants additionalProperties properties driver enum") {
@@ -120,6 +125,7 @@ func TestChartOffersEveryDriver(t *testing.T) {
 // TestArchivePaths: to GoReleaser dst is a directory where src is a pattern, and else the
 // file itself.
 func TestArchivePaths(t *testing.T) {
+	tier.From(t, tier.CI)
 	var release struct {
 		Archives []struct{ Files []yaml.Node }
 	}

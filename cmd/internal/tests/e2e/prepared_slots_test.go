@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -85,6 +86,7 @@ func (s sharedServer) awaitItems(database string, want int) {
 }
 
 func TestHungServiceLeavesPreparedSlotsForOtherDatabases(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	startSharedServer(t, "shop", "wiki").checkHungService("wiki")
 }
@@ -135,6 +137,7 @@ func (s sharedServer) checkHungService(other string) {
 
 // On MariaDB, a prepared branch keeps its connection.
 func TestHungServiceLeavesMariaDBConnectionsForOtherWork(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	s := sharedServer{startClusterOf(t, localcluster.Config{Nodes: 1}), databases.ForTest(t, databases.MariaDB, databases.Options{})}
 	s.awaitNewestLevel()
@@ -143,6 +146,7 @@ func TestHungServiceLeavesMariaDBConnectionsForOtherWork(t *testing.T) {
 }
 
 func TestShardsOfOneServerDoNotDeadlockOnPreparedSlots(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	const clients, each, shards = 6, 8, 8
 	var names []string

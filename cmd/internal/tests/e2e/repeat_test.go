@@ -14,11 +14,13 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 func TestOneTxidAtTwoNodesWhileCommitsFail(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	c := startCluster(t)
 	c.deposit("bank-a", "alice", 10)
@@ -100,6 +102,7 @@ func (c *testCluster) at(n *localcluster.Node) *client.Client {
 }
 
 func TestReleaseBinaryHasNoFailpoints(t *testing.T) {
+	tier.From(t, tier.CI)
 	contents := map[string][]byte{}
 	for _, tags := range []string{"", "failpoints"} {
 		content, err := os.ReadFile(build(t, tags))

@@ -13,6 +13,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -92,6 +93,7 @@ func (c *testCluster) eventuallyPrints(t *testing.T, line string, want ...string
 }
 
 func TestResend(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	c := startClusterOf(t, localcluster.Config{Args: steadyLeader})
 	c.awaitNewestLevel()

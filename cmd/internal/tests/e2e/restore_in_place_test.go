@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -233,6 +234,7 @@ func restoreTools(t *testing.T, server *databases.Server) map[string]func(*resto
 }
 
 func TestRestoreInPlaceUnderLoadPausesAndReportsEveryErasedCommit(t *testing.T) {
+	tier.From(t, tier.CI)
 	withEachDatabase(t, func(t *testing.T, server *databases.Server, newShop func(*testing.T) *restoredShop) {
 		for name, backUp := range restoreTools(t, server) {
 			t.Run(name, func(t *testing.T) {
@@ -271,6 +273,7 @@ func TestRestoreInPlaceUnderLoadPausesAndReportsEveryErasedCommit(t *testing.T) 
 
 // The dump has every commit, so nothing is missing when the marker rows are replaced. The last table follows much later.
 func TestRestoreInPlaceOfAnIdleDatabaseMakesHazardsAcrossAChangeOfLeader(t *testing.T) {
+	tier.From(t, tier.CI)
 	withEachDatabase(t, func(t *testing.T, _ *databases.Server, newShop func(*testing.T) *restoredShop) {
 		s := newShop(t)
 		table := func(name string) string {
@@ -299,6 +302,7 @@ func TestRestoreInPlaceOfAnIdleDatabaseMakesHazardsAcrossAChangeOfLeader(t *test
 }
 
 func TestMaintenanceInPlaceDoesNotPause(t *testing.T) {
+	tier.From(t, tier.CI)
 	withEachDatabase(t, func(t *testing.T, server *databases.Server, newShop func(*testing.T) *restoredShop) {
 		s := newShop(t)
 		swap := "CREATE TABLE next LIKE @; INSERT INTO next SELECT * FROM @; RENAME TABLE @ TO former, next TO @; DROP TABLE former"
@@ -337,6 +341,7 @@ func TestMaintenanceInPlaceDoesNotPause(t *testing.T) {
 }
 
 func TestRefreshInPlaceCanBeAccepted(t *testing.T) {
+	tier.From(t, tier.CI)
 	withEachDatabase(t, func(t *testing.T, _ *databases.Server, newShop func(*testing.T) *restoredShop) {
 		production := newShop(t)
 		for name, refresh := range map[string]func(s *restoredShop){
@@ -377,6 +382,7 @@ func TestRefreshInPlaceCanBeAccepted(t *testing.T) {
 }
 
 func TestResumeRefusesAnotherClustersCommitsThatWereLoadedInPlace(t *testing.T) {
+	tier.From(t, tier.CI)
 	withEachDatabase(t, func(t *testing.T, _ *databases.Server, newShop func(*testing.T) *restoredShop) {
 		s := newShop(t)
 		s.want(exitOK, "", "participant", "pause", s.name)
@@ -392,6 +398,7 @@ func TestResumeRefusesAnotherClustersCommitsThatWereLoadedInPlace(t *testing.T) 
 }
 
 func TestNameRegisteredInPlaceOfAPausedOneJoinsThePauseAndWritesNothing(t *testing.T) {
+	tier.From(t, tier.CI)
 	withEachDatabase(t, func(t *testing.T, _ *databases.Server, newShop func(*testing.T) *restoredShop) {
 		s := newShop(t)
 		s.want(exitOK, "", "participant", "pause", s.name)

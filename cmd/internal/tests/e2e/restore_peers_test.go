@@ -9,10 +9,12 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A backup is restored on one node of a healthy cluster, and then on each node (R15).
 func TestAMisplacedRestoreStartsNoSecondCluster(t *testing.T) {
+	tier.From(t, tier.CI)
 	const waiting = "does not start while its peers run the same cluster"
 	c := startCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*hangTimeout)

@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/coordinator/node"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -52,6 +53,7 @@ func (c *testCluster) checkLost(ctx context.Context, key, txid string) {
 
 // TestRecoverFromVolumeSnapshots follows "Roll back to volume snapshots" in the manual.
 func TestRecoverFromVolumeSnapshots(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := startCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*hangTimeout)
 	defer cancel()
@@ -85,6 +87,7 @@ func TestRecoverFromVolumeSnapshots(t *testing.T) {
 
 // A cluster of one node has no other clock to compare its own with.
 func TestRecoverAStateWhoseTimeIsAhead(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := startClusterOf(t, localcluster.Config{Nodes: 1})
 	ctx, cancel := context.WithTimeout(t.Context(), 3*hangTimeout)
 	defer cancel()

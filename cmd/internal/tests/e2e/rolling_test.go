@@ -42,6 +42,7 @@ func (c *testCluster) caughtUp(s *localcluster.Node) {
 }
 
 func TestRollingRestartCausesNoClientErrors(t *testing.T) {
+	tier.From(t, tier.CI)
 	binary := build(t, "")
 	c := startClusterOf(t, localcluster.Config{Binary: binary})
 	w := c.startTraffic()

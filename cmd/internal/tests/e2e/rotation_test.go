@@ -23,6 +23,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/client"
@@ -173,6 +174,7 @@ func (x *expiring) logged(n *localcluster.Node, text string) bool {
 }
 
 func TestCertificatesExpireUnderLoad(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	x := startExpiring(t)
 	x.within(func(ctx context.Context) { x.must(x.bank.Open(ctx)) })
@@ -203,6 +205,7 @@ func TestCertificatesExpireUnderLoad(t *testing.T) {
 // All certificates expire before they are renewed. Transfers must continue until the leader fails, and
 // resume after the renewal.
 func TestClusterRecoversFromExpiredCertificates(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	x := startExpiring(t, steadyLeader...)
 	x.must(x.certs.Close()) // This stops the renewals.

@@ -8,10 +8,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 func TestStatusReportsWhatClientsExperience(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := startCluster(t)
 	all := strings.Join(c.Endpoints(), ",")
 	order := func(key, participant string) error {

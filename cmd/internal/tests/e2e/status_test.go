@@ -8,11 +8,13 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 func TestStatusExplainsEachKindOfFailure(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := startSecuredCluster(t, localcluster.Config{Args: steadyLeader}) // The simulated service exists at one node only.
 	all := strings.Join(c.Endpoints(), ",")
 	awaitStatus(t, all, exitOK, "All is well. ", " is the leader, and all participants are reachable.")
@@ -91,6 +93,7 @@ func TestStatusExplainsEachKindOfFailure(t *testing.T) {
 }
 
 func TestStuckTransactionIsReported(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := startSecuredCluster(t, localcluster.Config{})
 	c.holdAll("after-decision")
 	defer c.releaseAll("after-decision")

@@ -14,6 +14,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/commands"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -22,6 +23,7 @@ import (
 const confirmLength = 6
 
 func TestOperatorResolvesBranchOfLostParticipant(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := startSecuredCluster(t, localcluster.Config{})
 	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()

@@ -18,6 +18,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 type facts map[string]bool
@@ -73,6 +74,7 @@ func output(t *testing.T, binary string, args ...string) (string, int) {
 }
 
 func TestCommandsAndFlagsOfTheNewestReleaseRemain(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	release, current := newestRelease(t), build(t, "failpoints")
 	commands := 0
@@ -126,6 +128,7 @@ var (
 )
 
 func TestAnswersAndMetricsOfTheNewestReleaseRemain(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	release, current := newestRelease(t), build(t, "")
 	start := func(binary string) *testCluster {

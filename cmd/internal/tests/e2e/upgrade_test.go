@@ -81,6 +81,7 @@ func (c *testCluster) saveThroughEveryNode() {
 // both versions lead on the way, and one that has led goes back to the release. Once every node is
 // upgraded the cluster's level rises, and a release that lacks that level refuses to start.
 func TestRollingUpgradeCausesNoClientErrors(t *testing.T) {
+	tier.From(t, tier.CI)
 	before, after := buildRelease(t, cluster.OldestPeer), build(t, "")
 	ctx, cancel := context.WithTimeout(t.Context(), 10*hangTimeout)
 	defer cancel()

@@ -26,8 +26,8 @@ const (
 )
 
 func TestKubernetes(t *testing.T) {
+	tier.From(t, tier.Separate)
 	if os.Getenv(workVariable) == "" {
-		tier.From(t, tier.Separate)
 		runIsolated(t)
 		return
 	}
@@ -72,7 +72,7 @@ func runIsolated(t *testing.T) {
 	for _, name := range []string{"test.run", "test.parallel"} {
 		cmd.Args = append(cmd.Args, "-"+name+"="+flag.Lookup(name).Value.String())
 	}
-	cmd.Env = append(localcluster.Environment(), workVariable+"="+dir, "NO_PROXY=*", "no_proxy=*")
+	cmd.Env = append(localcluster.Environment(), workVariable+"="+dir, "DECREE_TEST_TIER=separate", "NO_PROXY=*", "no_proxy=*")
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	if err := cmd.Run(); err != nil {
 		t.Fatalf("%v; the logs are in %s", err, dir)

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -27,6 +28,7 @@ var (
 )
 
 func TestErrorsPageListsEveryReason(t *testing.T) {
+	tier.From(t, tier.CI)
 	source := sourceBelow(t, "transport")
 	rows := sectionRows(t, errorsPage, "Error reasons")
 
@@ -74,6 +76,7 @@ func TestErrorsPageListsEveryReason(t *testing.T) {
 }
 
 func TestErrorsPageListsEveryAbortReason(t *testing.T) {
+	tier.From(t, tier.CI)
 	rows := sectionRows(t, errorsPage, "Abort reasons")
 	var codes []string
 	for number := range decreev1.AbortCode_name {
@@ -95,6 +98,7 @@ func TestErrorsPageListsEveryAbortReason(t *testing.T) {
 }
 
 func TestErrorsPageListsEveryKindOfDamage(t *testing.T) {
+	tier.From(t, tier.CI)
 	var kinds []string
 	for number := range decreev1.Receipt_name {
 		if receipt := txn.Receipt(number); receipt.Heuristic() { // the enums have the same numbers
@@ -105,6 +109,7 @@ func TestErrorsPageListsEveryKindOfDamage(t *testing.T) {
 }
 
 func TestErrorsPageListsEveryExitCode(t *testing.T) {
+	tier.From(t, tier.CI)
 	var codes []string
 	for _, m := range exitConstant.FindAllStringSubmatch(sourceBelow(t, "cmd/internal/cli"), -1) {
 		codes = append(codes, m[1])

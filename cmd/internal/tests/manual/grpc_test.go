@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/dynamicpb"
 
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	_ "github.com/decree-tx/decree/transport/api/decree/v1" // registers the descriptors
 )
 
@@ -19,6 +20,7 @@ var grpcurlRequest = regexp.MustCompile(`-d '([^']*)'[\s\\]+\S+ ([\w.]+)/(\w+)`)
 
 // TestExamples runs these requests only with -grpc-examples, so this test checks them without grpcurl.
 func TestGRPCPageRequestsMatchTheAPI(t *testing.T) {
+	tier.From(t, tier.CI)
 	page := readRepositoryFile(t, grpcPage)
 	requests := grpcurlRequest.FindAllStringSubmatch(page, -1)
 	if want := strings.Count(page, " -d "); len(requests) != want || want == 0 {
@@ -37,6 +39,7 @@ func TestGRPCPageRequestsMatchTheAPI(t *testing.T) {
 }
 
 func TestGRPCPageListsEveryService(t *testing.T) {
+	tier.From(t, tier.CI)
 	page := readRepositoryFile(t, grpcPage)
 	protoregistry.GlobalFiles.RangeFilesByPackage("decree.v1", func(file protoreflect.FileDescriptor) bool {
 		for i := range file.Services().Len() {

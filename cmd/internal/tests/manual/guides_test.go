@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/commands"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // inCode matches a command in inline code. Such a command can have placeholders in capitals, and
@@ -138,6 +139,7 @@ func guides(t *testing.T) map[string]string {
 }
 
 func TestGuidesUseValidCommands(t *testing.T) {
+	tier.From(t, tier.CI)
 	found := 0
 	for name, page := range guides(t) {
 		for _, command := range guideCommands(withoutGenerated(page)) {
@@ -164,6 +166,7 @@ var (
 
 // Every relative link must resolve, and every file or test that a page mentions must exist.
 func TestGuidesHaveValidLinksAndFileNames(t *testing.T) {
+	tier.From(t, tier.CI)
 	names := map[string]bool{} // base names of files, and names of tests
 	root := os.DirFS(filepath.Join("..", "..", "..", ".."))
 	err := fs.WalkDir(root, ".", func(name string, entry fs.DirEntry, err error) error {
@@ -214,6 +217,7 @@ func linkResolves(root fs.FS, pages map[string]string, page, file, anchor string
 }
 
 func TestGuideCheckerRejectsInvalidCommands(t *testing.T) {
+	tier.From(t, tier.CI)
 	page := "Ask `decree cluster\nstatus --watch`:\n```sh\nbin/decree tx submit --branch a='{\"x\": 1}' \\\n  --wait decision # comment\nls\n```\n"
 	got := guideCommands(page)
 	if len(got) != 2 || got[0] != "decree cluster status --watch" || !strings.HasPrefix(got[1], "decree tx submit") {

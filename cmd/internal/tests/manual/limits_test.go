@@ -23,6 +23,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/input"
 	"github.com/decree-tx/decree/participants/kv"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/remote"
 	"github.com/decree-tx/decree/participants/statements"
 )
@@ -126,6 +127,7 @@ var limitUnits = map[string]int64{
 }
 
 func TestLimitsPageMatchesTheSource(t *testing.T) {
+	tier.From(t, tier.CI)
 	actual := actualLimits(t)
 	rows := map[string][]string{}
 	for _, row := range tableRows(readRepositoryFile(t, limitsPage)) {
@@ -143,6 +145,7 @@ func TestLimitsPageMatchesTheSource(t *testing.T) {
 }
 
 func TestLimitsPageHasTheParticipantNamePattern(t *testing.T) {
+	tier.From(t, tier.CI)
 	pattern := regexp.MustCompile("ParticipantName += regexp.MustCompile\\((`.*`)\\)").FindStringSubmatch(sourceBelow(t, "transport"))
 	if pattern == nil {
 		t.Fatal("found no ParticipantName in transport")

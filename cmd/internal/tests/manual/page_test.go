@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // An example is a runnable code block of a page: a shell block, or a Go block that is a whole
@@ -71,6 +73,7 @@ func updatedOutput(shown, got string) string {
 }
 
 func TestParseExamples(t *testing.T) {
+	tier.From(t, tier.CI)
 	page := "<!-- test: skip -->\n```sh\nmake\n```\n" +
 		"<!-- test: exit 3 -->\n```sh\nfalse\n```\n```text\nfailed\n```\n" +
 		"```go\nreturn err\n```\n" +
@@ -85,6 +88,7 @@ func TestParseExamples(t *testing.T) {
 }
 
 func TestOutputMatches(t *testing.T) {
+	tier.From(t, tier.CI)
 	const a, b = "01a2af6b-92f0-73b0-a352-da7280f1decc", "01a2af6b-9316-73b0-9250-b9912ee91d6b"
 	for _, c := range []struct {
 		shown, got string

@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/cmd/internal/commands"
 	"github.com/decree-tx/decree/cmd/internal/config"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 var updateReference = flag.Bool("update", false, "regenerate the pages that list the settings and commands")
@@ -31,6 +32,7 @@ const (
 )
 
 func TestConfigurationReferenceIsCurrent(t *testing.T) {
+	tier.From(t, tier.CI)
 	flags := pflag.NewFlagSet("server", pflag.ContinueOnError)
 	flags.SortFlags = false
 	config.Register(flags)
@@ -49,6 +51,7 @@ func TestConfigurationReferenceIsCurrent(t *testing.T) {
 }
 
 func TestCommandReferenceIsCurrent(t *testing.T) {
+	tier.From(t, tier.CI)
 	// Some flags take their default from the environment.
 	for _, pair := range os.Environ() {
 		if name, _, _ := strings.Cut(pair, "="); strings.HasPrefix(name, "DECREE_") {

@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
 )
@@ -64,6 +65,7 @@ func runbookCommands(t *testing.T, text string) string {
 }
 
 func TestRunbookForFailingDeliveries(t *testing.T) {
+	tier.From(t, tier.CI)
 	term := newOperatorTerminal(t)
 	var repaired atomic.Bool
 	provider := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

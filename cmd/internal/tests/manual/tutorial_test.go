@@ -35,6 +35,7 @@ func (term *terminal) want(script string, wantExit int, wantOutput string) {
 }
 
 func TestTutorialScriptCleansUp(t *testing.T) {
+	tier.From(t, tier.CI)
 	term := newTutorialTerminal(t)
 	start := func() (pid int, databases string) {
 		cmd := term.background(fmt.Sprintf("exec scripts/tutorial.sh -p %d start", term.base), "grep -q 'Press Ctrl-C' .background")
@@ -101,6 +102,7 @@ func (term *terminal) awaitCleanup() {
 }
 
 func TestTutorialScriptRejectsBadPorts(t *testing.T) {
+	tier.From(t, tier.CI)
 	term := newTutorialTerminal(t)
 	for _, port := range []string{"http", "80", "65000", "08100"} {
 		term.want("scripts/tutorial.sh -p "+port+" start", 1, "invalid port "+port)
@@ -116,6 +118,7 @@ func TestTutorialScriptRejectsBadPorts(t *testing.T) {
 
 // The PATH has only bash and imitations of a few programs, so ps is missing and nothing is really installed.
 func TestInstallingAsAnOrdinaryUser(t *testing.T) {
+	tier.From(t, tier.CI)
 	term := newTutorialTerminal(t)
 	term.mustRun(`mkdir path; ln -s "$(command -v bash)" path
 		imitate() { printf '#!/bin/sh\n%s\n' "$2" >"path/$1"; chmod +x "path/$1"; }
@@ -132,6 +135,7 @@ func TestInstallingAsAnOrdinaryUser(t *testing.T) {
 
 // The programs themselves are run by TestTutorialPrograms, in package orm.
 func TestTutorialShowsTheRealProgram(t *testing.T) {
+	tier.From(t, tier.CI)
 	page, err := os.ReadFile("../../../../docs/start/tutorial.md")
 	if err != nil {
 		t.Fatal(err)

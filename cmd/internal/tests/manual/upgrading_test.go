@@ -12,11 +12,13 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/releases"
 	"github.com/decree-tx/decree/cmd/internal/version"
 	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 const upgradingPage = "docs/operate/upgrading.md"
 
 func TestChangelogHasASectionForEveryRelease(t *testing.T) {
+	tier.From(t, tier.CI)
 	want := releases.Versions(t, repository)
 	if !slices.Contains(want, version.Number) {
 		want = append(want, version.Number)
@@ -35,6 +37,7 @@ func TestChangelogHasASectionForEveryRelease(t *testing.T) {
 }
 
 func TestUpgradingPageListsEveryFormatLevel(t *testing.T) {
+	tier.From(t, tier.CI)
 	released := releases.Versions(t, repository)
 	versions := slices.Clone(released)
 	if !slices.Contains(released, version.Number) {

@@ -103,6 +103,7 @@ func (c cluster) deposit(bank, account string, amount int) string {
 }
 
 func TestManualQuotesExampleConsumer(t *testing.T) {
+	tier.From(t, tier.CI)
 	page, err := os.ReadFile("../../../../docs/build/messages.md")
 	must(t, err)
 	source, err := os.ReadFile("../../../../" + consumerExample + "/main.go")

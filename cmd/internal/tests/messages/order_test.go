@@ -174,6 +174,7 @@ func audit(all []received, keys, perKey int) error {
 }
 
 func TestAuditRejectsWrongDeliveries(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, c := range map[string]struct {
 		messages [][2]int // the number and the sequence
 		valid    bool

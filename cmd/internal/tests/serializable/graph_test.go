@@ -3,6 +3,8 @@ package serializable
 import (
 	"fmt"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // row names one list of transaction IDs in one database.
@@ -128,6 +130,7 @@ func (g graph) cycles() (found [][]int) {
 }
 
 func TestCheckerRecognizesAnomalies(t *testing.T) {
+	tier.From(t, tier.CI)
 	a, b := row{0, 1}, row{1, 1}
 	concurrent := func(reads []read, appends ...row) transaction { return transaction{true, reads, appends, 1, 2} }
 	for name, c := range map[string]struct {
