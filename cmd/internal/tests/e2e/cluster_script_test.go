@@ -157,7 +157,7 @@ func TestClusterScriptDoesNotKillUnrelatedProcesses(t *testing.T) {
 
 // The node exits because its port is in use.
 func TestClusterScriptReportsWhyANodeExited(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	s := newScripted(t)
 	other := newScripted(t)
 	other.port = s.port

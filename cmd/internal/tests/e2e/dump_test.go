@@ -108,7 +108,7 @@ func startPayments(t *testing.T, c *client.Client, dsn string) (awaitMore, stop 
 }
 
 func TestReplicaSeededUnderLoadCatchesUp(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	ctx, engine := t.Context(), databases.MySQLOrMariaDB()
 	c := startClusterOf(t, localcluster.Config{Nodes: 1})
 	primary, pg := databases.PrimaryForTest(t, engine, databases.Options{}), databases.ForTest(t, databases.Postgres, databases.Options{})

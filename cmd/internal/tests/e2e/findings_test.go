@@ -73,7 +73,7 @@ func (s shopDatabase) awaitRefusal(finding string) {
 }
 
 func TestRelaxedDurabilityStopsPaymentsUntilItIsFixedOrAccepted(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	for engine, settings := range map[databases.Engine][2]string{
 		databases.Postgres:         {"ALTER SYSTEM SET fsync = off; SELECT pg_reload_conf()", "ALTER SYSTEM SET fsync = on; SELECT pg_reload_conf()"},

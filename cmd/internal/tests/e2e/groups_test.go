@@ -191,7 +191,7 @@ func (g *groupClusters) killLeader(n int) *localcluster.Node {
 }
 
 func TestGroupsSurviveLeaderKillsUnderLoad(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	g := startGroups(t)
 	g.open()
 	ctx, stop := context.WithCancel(context.Background())

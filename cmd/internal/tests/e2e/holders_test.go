@@ -118,7 +118,7 @@ func (s *sharedRows) checkWaiterIsNotNamed(id int) {
 }
 
 func TestLockHoldersAreNamedAndCapped(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	for _, engine := range []databases.Engine{databases.Postgres, databases.MySQLOrMariaDB()} {
 		t.Run(fmt.Sprint(engine), func(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 )
 
 func TestTheCommandsGuideAnOperatorThroughAMove(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	for driver, engine := range map[string]databases.Engine{"postgres": databases.Postgres, "mysql": databases.MySQLOrMariaDB()} {
 		t.Run(driver, func(t *testing.T) {

@@ -273,7 +273,7 @@ func TestRestoreInPlaceUnderLoadPausesAndReportsEveryErasedCommit(t *testing.T) 
 
 // The dump has every commit, so nothing is missing when the marker rows are replaced. The last table follows much later.
 func TestRestoreInPlaceOfAnIdleDatabaseMakesHazardsAcrossAChangeOfLeader(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	withEachDatabase(t, func(t *testing.T, _ *databases.Server, newShop func(*testing.T) *restoredShop) {
 		s := newShop(t)
 		table := func(name string) string {
@@ -302,7 +302,7 @@ func TestRestoreInPlaceOfAnIdleDatabaseMakesHazardsAcrossAChangeOfLeader(t *test
 }
 
 func TestMaintenanceInPlaceDoesNotPause(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	withEachDatabase(t, func(t *testing.T, server *databases.Server, newShop func(*testing.T) *restoredShop) {
 		s := newShop(t)
 		swap := "CREATE TABLE next LIKE @; INSERT INTO next SELECT * FROM @; RENAME TABLE @ TO former, next TO @; DROP TABLE former"
@@ -341,7 +341,7 @@ func TestMaintenanceInPlaceDoesNotPause(t *testing.T) {
 }
 
 func TestRefreshInPlaceCanBeAccepted(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	withEachDatabase(t, func(t *testing.T, _ *databases.Server, newShop func(*testing.T) *restoredShop) {
 		production := newShop(t)
 		for name, refresh := range map[string]func(s *restoredShop){
@@ -382,7 +382,7 @@ func TestRefreshInPlaceCanBeAccepted(t *testing.T) {
 }
 
 func TestResumeRefusesAnotherClustersCommitsThatWereLoadedInPlace(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	withEachDatabase(t, func(t *testing.T, _ *databases.Server, newShop func(*testing.T) *restoredShop) {
 		s := newShop(t)
 		s.want(exitOK, "", "participant", "pause", s.name)
@@ -398,7 +398,7 @@ func TestResumeRefusesAnotherClustersCommitsThatWereLoadedInPlace(t *testing.T) 
 }
 
 func TestNameRegisteredInPlaceOfAPausedOneJoinsThePauseAndWritesNothing(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	withEachDatabase(t, func(t *testing.T, _ *databases.Server, newShop func(*testing.T) *restoredShop) {
 		s := newShop(t)
 		s.want(exitOK, "", "participant", "pause", s.name)

@@ -42,7 +42,7 @@ func (c *testCluster) caughtUp(s *localcluster.Node) {
 }
 
 func TestRollingRestartCausesNoClientErrors(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	binary := build(t, "")
 	c := startClusterOf(t, localcluster.Config{Binary: binary})
 	w := c.startTraffic()

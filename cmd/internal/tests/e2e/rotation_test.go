@@ -174,7 +174,7 @@ func (x *expiring) logged(n *localcluster.Node, text string) bool {
 }
 
 func TestCertificatesExpireUnderLoad(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	x := startExpiring(t)
 	x.within(func(ctx context.Context) { x.must(x.bank.Open(ctx)) })
@@ -205,7 +205,7 @@ func TestCertificatesExpireUnderLoad(t *testing.T) {
 // All certificates expire before they are renewed. Transfers must continue until the leader fails, and
 // resume after the renewal.
 func TestClusterRecoversFromExpiredCertificates(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	x := startExpiring(t, steadyLeader...)
 	x.must(x.certs.Close()) // This stops the renewals.

@@ -101,7 +101,7 @@ func (s *tenants) statements() int {
 }
 
 func TestMoreTenantsThanConnections(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	// Both servers allow 12 connections, so the budget is 9.
 	for engine, limit := range map[databases.Engine]string{databases.Postgres: "15", databases.MySQLOrMariaDB(): "12"} {

@@ -11,6 +11,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"os"
 	"os/exec"
 	"regexp"
 	"slices"
@@ -77,6 +78,16 @@ func TestCommandsAndFlagsOfTheNewestReleaseRemain(t *testing.T) {
 	tier.From(t, tier.CI)
 	t.Parallel()
 	release, current := newestRelease(t), build(t, "failpoints")
+	changelog, err := os.ReadFile("../../../../CHANGELOG.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	// A flag may go if one line of the next release's section "Breaking" names it and its command.
+	unreleased := regexp.MustCompile(`(?s)\n## Unreleased\n.*?\n## `).Find(changelog)
+	breaking := regexp.MustCompile(`(?s)\n### Breaking\n.*?\n#`).Find(unreleased)
+	isAnnounced := func(command, flag string) bool {
+		return regexp.MustCompile("`" + command + "[ `].*" + flag + "`").Match(breaking)
+	}
 	commands := 0
 	var walk func(path ...string)
 	walk = func(path ...string) {
@@ -100,7 +111,7 @@ func TestCommandsAndFlagsOfTheNewestReleaseRemain(t *testing.T) {
 					continue
 				}
 				said, _ := exec.Command(current, slices.Concat(path, []string{"--help", spelling + "=1"})...).CombinedOutput()
-				if unknownFlag.Match(said) {
+				if unknownFlag.Match(said) && !isAnnounced(name, spelling) {
 					t.Errorf("%s: the flag %s is gone", name, spelling)
 				}
 			}

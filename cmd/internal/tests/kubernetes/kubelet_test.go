@@ -38,7 +38,7 @@ type pod struct {
 	Metadata metadata
 	Spec     struct {
 		RestartPolicy, ServiceAccountName string
-		TerminationGracePeriodSeconds     time.Duration
+		TerminationGracePeriodSeconds     int
 		SecurityContext                   struct{ RunAsUser, RunAsGroup, FSGroup int }
 		InitContainers, Containers        []container
 		Volumes                           []volume
@@ -55,8 +55,8 @@ type condition struct{ Type, Status string }
 type probe struct {
 	HTTPGet          *struct{ Path, Port, Scheme string }
 	TCPSocket        *struct{ Port string }
-	PeriodSeconds    time.Duration
-	TimeoutSeconds   time.Duration
+	PeriodSeconds    int
+	TimeoutSeconds   int
 	FailureThreshold int
 }
 
@@ -195,7 +195,7 @@ func (s *sandbox) runContainer(ctx context.Context, c container, main bool) erro
 	fmt.Fprintf(s.log, "kubelet: %s starting %s from %s at %s\n", time.Now().Format(time.TimeOnly), c.Name, c.Image, s.ip)
 	cmd.Stdout, cmd.Stderr = s.log, s.log
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
-	cmd.WaitDelay = s.Spec.TerminationGracePeriodSeconds * time.Second
+	cmd.WaitDelay = time.Duration(s.Spec.TerminationGracePeriodSeconds) * time.Second
 	if err := cmd.Start(); err != nil {
 		return err
 	}
@@ -229,7 +229,7 @@ func (s *sandbox) runContainer(ctx context.Context, c container, main bool) erro
 // watch runs a probe, which may be nil, until ctx ends. It reports the first result and each recovery or failure.
 func (s *sandbox) watch(ctx context.Context, c container, p *probe, changed func(ok bool)) {
 	failures, passing := 0, false
-	for began := time.Now(); p != nil && async.Sleep(ctx, p.PeriodSeconds*time.Second-time.Since(began)); {
+	for began := time.Now(); p != nil && async.Sleep(ctx, time.Duration(p.PeriodSeconds)*time.Second-time.Since(began)); {
 		began = time.Now() // The period includes the time that the probe takes.
 		if s.passes(c, p) {
 			if !passing {
@@ -248,7 +248,7 @@ func (s *sandbox) passes(c container, p *probe) bool {
 		i := slices.IndexFunc(c.Ports, func(p port) bool { return p.Name == name })
 		return fmt.Sprint(s.ip, ":", c.Ports[i].ContainerPort)
 	}
-	timeout := p.TimeoutSeconds * time.Second
+	timeout := time.Duration(p.TimeoutSeconds) * time.Second
 	if p.TCPSocket != nil {
 		conn, err := net.DialTimeout("tcp", address(p.TCPSocket.Port), timeout)
 		return err == nil && conn.Close() == nil

@@ -8,10 +8,12 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // An idle database stops, then loses a commit, and then has commits that the cluster has lost.
 func TestWebUIAndCommandsAgreeAboutADatabase(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	x := startNodes(t, localcluster.Config{Nodes: 1})
 	server, dsn := databases.ForTest(t, databases.Postgres, databases.Options{}), filepath.Join(t.TempDir(), "stock.dsn")

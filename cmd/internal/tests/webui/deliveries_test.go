@@ -13,6 +13,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestDeliveriesAreResolvedInBulk(t *testing.T) {
@@ -48,6 +49,7 @@ func TestDeliveriesAreResolvedInBulk(t *testing.T) {
 }
 
 func TestDeliveriesThatStillFailAreAlwaysListed(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	x := startNodes(t, localcluster.Config{Nodes: 1})
 	x.decree("participant", "put", "billing", "--url", x.service.url+"/billing")

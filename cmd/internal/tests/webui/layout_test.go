@@ -8,6 +8,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/brokers"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
 )
@@ -62,6 +63,7 @@ func TestLongTextFitsEveryScreen(t *testing.T) {
 }
 
 func TestDamageStandsOutFromADelay(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	x := newTestCluster(t)
 	home := x.leader()
@@ -91,6 +93,7 @@ func TestDamageStandsOutFromADelay(t *testing.T) {
 
 // The broker has no stream for the messages, so it rejects all of them.
 func TestAParticipantLeadsToItsFailingDeliveries(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	x := startNodes(t, localcluster.Config{Nodes: 1})
 	x.decree("participant", "put", "orders", "--url", x.service.url+"/orders")

@@ -14,11 +14,13 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // The history is longer than a search for text reads at once. The oldest transaction is order 4711, and 350 of the
 // others have the label batch=autumn.
 func TestSearchInALongHistory(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	x := startPlainNodes(t, localcluster.Config{Nodes: 1})
 	x.decree("participant", "put", "ledger", "--driver", "sim", "--config", `{"success_rate": 1}`)

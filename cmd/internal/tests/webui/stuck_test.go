@@ -12,9 +12,11 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
 	"github.com/decree-tx/decree/participants/loopback/ports"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestFollowingAStuckTransaction(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	x := startNodes(t, localcluster.Config{Nodes: 1})
 	browser := newBrowser(t)

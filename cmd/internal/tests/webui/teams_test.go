@@ -8,6 +8,7 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
 )
@@ -126,6 +127,7 @@ func TestEverythingIsOfferedWithoutAuthentication(t *testing.T) {
 }
 
 func TestTransactionsAreFilteredByOwnerOnTheServer(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	shop, shopAccess := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})
 	billing, billingAccess := access.NewToken(certs.Identity{Role: certs.Client, Name: "billing"})

@@ -7,9 +7,11 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/decree-tx/decree/cmd/internal/localcluster"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestUnacknowledgedXABranchIsShown(t *testing.T) {
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	x := startPlainNodes(t, localcluster.Config{Nodes: 1})
 	x.decree("participant", "put", "broker", "--driver", "xa", "--config", `{"missing": "committed"}`)
