@@ -13,8 +13,11 @@ func TestFailureTolerance(t *testing.T) {
 	p.reads(".tolerance", "1 more node can fail")
 
 	x.decree("participant", "put", "dice", "--driver", "http", "--config", `{"url": "`+x.service.url+`/dice", "token": "env:DICE_TOKEN"}`)
+	// Once the leader has tried the participant, the banner shows that failure first. The overview lists both.
+	p.goTo("#/")
+	p.reads("body", "could not work as the leader: participant dice")
 	p.goTo("#/cluster")
-	p.reads("#banner", "could not work as the leader: participant dice")
+	p.reads("#banner", "dice")
 	p.reads(".tolerance", "no node to spare")
 	p.wants("the reason on each node", `document.querySelectorAll(".node .told").length === 3`)
 }
