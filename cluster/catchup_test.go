@@ -36,7 +36,7 @@ func frequentSnapshotsIn(t *testing.T, dir string) (*clustertest.Cluster, *journ
 // The leader is cut off halfway through sending a snapshot. The follower still votes, receives a snapshot
 // from the new leader, and deletes the partial one.
 func TestFollowerRecoversFromInterruptedSnapshot(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	inVirtualTime(t, func(t *testing.T) {
 		dir := t.TempDir()
 		c, js := frequentSnapshotsIn(t, dir)
@@ -118,7 +118,7 @@ func TestFollowerCatchesUpOverSlowLink(t *testing.T) {
 // The follower is down long enough for Raft's backoff to reach ten seconds. After its restart it must receive
 // its entries or a snapshot immediately.
 func TestRestartedFollowerCatchesUpWithoutBackoff(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	for name, prepare := range map[string]func(*testing.T) (*clustertest.Cluster, *journals){
 		"entries": threeNodes, "snapshot": frequentSnapshots,
 	} {

@@ -55,7 +55,7 @@ func checkTooOld(t *testing.T, err error, id string) {
 }
 
 func TestOldPeersAreRefusedUntilAllNodesAreUpgraded(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	levels := map[string]uint32{}
 	inMemory(t, atLevels(levels), func(t *testing.T, c *clustertest.Cluster, js *journals) {
 		upgrade := func(id string) {
@@ -127,7 +127,7 @@ func TestAPeerWithoutAHandshakeIsRefused(t *testing.T) {
 }
 
 func TestAnOldLeaderCannotMakeANewNodeAVoter(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	inMemory(t, func(cfg *cluster.Config) { cfg.Network = hidingNetwork{cfg.Network, "applied"} }, func(t *testing.T, c *clustertest.Cluster, js *journals) {
 		startWaiting(t, c, "n4")
 		if err := c.Node("n1").AddNode(within(t, time.Minute), peer("n4")); err == nil || js.of("n4").has("first") {
@@ -139,7 +139,7 @@ func TestAnOldLeaderCannotMakeANewNodeAVoter(t *testing.T) {
 
 // The requests of 0.6.0 and of 0.7.0 both lack the level, and only the second may give a new node a vote.
 func TestALeaderThatOmitsItsLevelPromotesANodeOnlyIfItIsNewEnough(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	for name, level := range map[string]uint32{"too old": 1, "new enough": 2} {
 		t.Run(name, func(t *testing.T) {
 			levels := map[string]uint32{"n1": level, "n2": level, "n3": level, "n4": 2}

@@ -103,7 +103,7 @@ func TestBatchesKeepUpWithFixedArrivalRates(t *testing.T) {
 
 // Alone, each transaction would hold the row for longer than a batch waits for a lock.
 func TestBatchesKeepUpOnASlowDisk(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	for _, sync := range []time.Duration{15 * time.Millisecond, 30 * time.Millisecond, 60 * time.Millisecond} {
 		underLoad(t, coordinator.Config{}, only(newBatchedRow), func(t *testing.T, r *loadRig) {
 			r.models["p"].batches.sync = sync

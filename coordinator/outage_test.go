@@ -92,7 +92,7 @@ func (p *downable) Recover(ctx context.Context, cluster string) ([]participants.
 }
 
 func TestOutageLeaksNothingAndDelaysNoOtherParticipant(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	for mode, cfg := range map[string]coordinator.Config{
 		// With this backoff, each delivery is retried many times during the outage.
 		refusing:    {BackoffBase: time.Millisecond, BackoffCap: 50 * time.Millisecond},

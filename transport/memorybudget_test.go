@@ -68,7 +68,7 @@ func (c *securedCluster) senders(t *testing.T, n *testNode, who string) map[stri
 }
 
 func TestLargeRequestsWaitForMemoryWhileOthersSucceed(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	const size, room, requests = 250 << 10, 6 << 20, 36
 	for _, path := range []string{"HTTP1", "chunked", "HTTP2", "unary", "gzip", "stream", "forwarded unary"} {
 		t.Run(path, func(t *testing.T) {
@@ -161,7 +161,7 @@ func TestClientThatSendsEverythingFirstCanReadItsRejection(t *testing.T) {
 }
 
 func TestOnlyImpossibleNumbersOfValuesAreRejected(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	n := (&testNetwork{}).leader(t, "n1")
 	const densest = 1<<19 - 1 // [0,0,...] in 1 MiB
 	for body, want := range map[string]int{

@@ -63,7 +63,7 @@ func payOnce(t *testing.T, cfg embedded.Config, key string) {
 }
 
 func TestNewClusterRefusesADatabaseWithAnotherClustersCommits(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	for driver, engine := range map[string]databases.Engine{"postgres": databases.Postgres, "mysql": databases.MySQLOrMariaDB()} {
 		t.Run(driver, func(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 )
 
 func TestTemporaryClusterContinuesAfterASuiteResetsItsSchema(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	for driver, db := range map[string]struct {
 		engine databases.Engine
 		table  string

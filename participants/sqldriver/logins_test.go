@@ -88,7 +88,7 @@ func (s *lockingServer) keepTrying(d time.Duration, logins ...Login) (accepted b
 }
 
 func TestLateDSNFindsTheAccountUnlocked(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	for _, limit := range []int{2, 3, 5, 10} {
 		for login, late := range map[Login]time.Duration{loginWith("old"): 24 * time.Hour, neededWith("old"): 14 * time.Minute} {
 			withLockingServer(t, limit, func(s *lockingServer) {

@@ -224,7 +224,7 @@ func newTxID() string {
 }
 
 func TestCallInterruptedByAProxyIsRetried(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	for _, of := range cutCalls {
 		nodes, _ := start(t, 1, of.calls)
 		var all sync.WaitGroup

@@ -18,7 +18,7 @@ import (
 )
 
 func TestLeadersTakeBackupsAndReportFailures(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	f := &secureCluster{t: t, dir: t.TempDir()}
 	f.addAuthority()

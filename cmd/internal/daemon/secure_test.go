@@ -134,7 +134,7 @@ func (f *secureCluster) register(ctx context.Context, names ...string) *client.C
 }
 
 func TestCertificatesAreReplacedUnderLoad(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	f := startSecureCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()

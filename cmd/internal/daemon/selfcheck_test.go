@@ -32,7 +32,7 @@ func (d secretOnN1) CheckLocal(participants.Registration) error {
 }
 
 func TestMembersReportWhatWouldFailNext(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	f := &secureCluster{t: t, dir: t.TempDir()}
 	f.addAuthority()

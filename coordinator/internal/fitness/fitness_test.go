@@ -1,5 +1,3 @@
-//test:race
-
 package fitness_test
 
 import (

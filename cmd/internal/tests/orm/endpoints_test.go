@@ -18,7 +18,7 @@ func TestEndpointForms(t *testing.T) {
 	skipIfEmpty(t, languages)
 	installAll(t, languages)
 	for _, scheme := range []string{"http", "https"} {
-		if tier.Current() < tier.Verify && scheme == "http" { // Most other tests use plain connections.
+		if tier.Current() < tier.Soak && scheme == "http" { // Most other tests use plain connections.
 			continue
 		}
 		t.Run(scheme, func(t *testing.T) {
@@ -46,7 +46,7 @@ func TestEndpointForms(t *testing.T) {
 				{"URLOfHTTPPortInAList", down + "," + scheme + "://" + node.HTTP, paths},
 			} {
 				for j, s := range languages {
-					if tier.Current() < tier.Verify && i/2 != j%2 { // Each language still gets both ports, and certificates as paths and as text.
+					if tier.Current() < tier.Soak && i/2 != j%2 { // Each language still gets both ports, and certificates as paths and as text.
 						continue
 					}
 					t.Run(form.name+"/"+s.String(), func(t *testing.T) {

@@ -174,7 +174,7 @@ func run(dir string, env []string, name string, args ...string) (string, error) 
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.WaitDelay = time.Second // A child of a killed command may keep its output open.
 	cmd.Dir, cmd.Env, cmd.Stderr = dir, slices.Concat(localcluster.Environment(), env), &stderr
-	if tier.Current() < tier.Verify {
+	if tier.Current() < tier.Soak {
 		// The libraries' own tests run fewer combinations.
 		cmd.Env = append(cmd.Env, "ORM_TEST_QUICK=1")
 	}

@@ -93,13 +93,13 @@ func testJTARules(t *testing.T, w *world, p *program) {
 
 // TestJavaLibrary runs the JUnit tests that need databases, also with the last release's library and with its server.
 func TestJavaLibrary(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	skipIfEmpty(t, stacks(names(javaStacks)...))
 	current, tests := must(t, installed.decree), filepath.Join(installed.dir, "java")
 	runJUnit(t, current, tests, "surefire:test")
 	selected := "-Dtest=**/tests/*Test"
-	if tier.Current() < tier.Verify {
+	if tier.Current() < tier.Soak {
 		selected = "-Dtest=**/tests/ClientTest"
 	}
 	withReleasedLibrary(t, javaLibrary, func(t *testing.T, released string) {
@@ -124,7 +124,7 @@ func TestJavaLibraryOnSpringBoot3(t *testing.T) {
 	check(t, installed.copy(javaLibrary+"/tests", tests))
 	editPOM(t, tests, `(spring-boot-starter-parent</artifactId>\s*<version>)[^<]+`, "${1}3.5.16")
 	selected := "-Dtest=StarterTest,RoutingTest,BeanChoicesTest,BlockScopeTest,RenamedMembersTest,OpenInViewTest,RoutedEntitiesTest,EntityCollectionsTest"
-	if tier.Current() >= tier.Verify {
+	if tier.Current() == tier.Soak {
 		selected += ",EmbeddedDatabaseTest*,TestModeTest"
 	}
 	runJUnit(t, must(t, installed.decree), tests, "test", "--activate-profiles", "boot3", selected)

@@ -30,9 +30,6 @@ func TestJMS(t *testing.T) {
 		t.Parallel()
 		testJMSKills(t, startJMSWorld(t, newWorld(t, databases.Postgres), project))
 	})
-	if tier.Current() < tier.Verify {
-		return
-	}
 	t.Run("Cluster", func(t *testing.T) {
 		t.Parallel()
 		testJMSCluster(t, startLedgerWorld(t, project))

@@ -87,7 +87,7 @@ func testNodeAdapters(t *testing.T, w *world) {
 		// A block inside a method of typeorm-transactional needs a second connection.
 		pooler := w.startPgBouncer(t, 2)
 		runFiles(append(env, "ORDERS_URL="+w.orders.url(pooler), "BILLING_URL="+w.billing.url(pooler)), "parity.mjs")
-	} else if tier.Current() >= tier.Verify {
+	} else {
 		runFiles(env, "ambient.mjs", "parity.mjs", "replicas.mjs", "private-names.mjs")
 	}
 }
@@ -104,7 +104,7 @@ func TestNodeUnitTests(t *testing.T) {
 	tests := "node --test test/*.test.mjs" // "npm test" would compile the library again.
 	_, err := run(installed.source(nodeLibrary), env, "sh", "-c", tests)
 	check(t, err)
-	if tier.Current() < tier.Verify {
+	if tier.Current() < tier.Soak {
 		tests = "node --test test/cluster.test.mjs"
 	}
 	current := installed.source(nodeLibrary)

@@ -35,6 +35,7 @@ func testStacks(t *testing.T, billingEngine databases.Engine, stacks []stack) {
 	ok := t.Run("Scenarios", func(t *testing.T) {
 		if *programCommand == "" && slices.ContainsFunc(stacks, func(s stack) bool { return s.language == "node" }) {
 			t.Run("NodeAdapters", func(t *testing.T) {
+				tier.From(t, tier.Verify)
 				t.Parallel()
 				testNodeAdapters(t, w)
 			})
@@ -60,9 +61,7 @@ func testStacks(t *testing.T, billingEngine databases.Engine, stacks []stack) {
 	ok = ok && t.Run("Joins", func(t *testing.T) { testJoins(t, w, programs) })
 	ok = ok && t.Run("DroppedProcedure", func(t *testing.T) { testDroppedProcedure(t, w, programs) })
 	ok = ok && t.Run("ChangedRegistration", func(t *testing.T) { testChangedRegistration(t, w, programs, staging) })
-	if tier.Current() >= tier.Verify || billingEngine == databases.Postgres { // Orders still kills a leader on MySQL.
-		ok = ok && t.Run("LeaderKilled", func(t *testing.T) { testLeaderKills(t, w, programs) })
-	}
+	ok = ok && t.Run("LeaderKilled", func(t *testing.T) { testLeaderKills(t, w, programs) })
 	ok = ok && t.Run("Orders", func(t *testing.T) { testOrders(t, w, programs) })
 	ok = ok && t.Run("OwedCommit", func(t *testing.T) { testOwedCommit(t, w, programs) })
 	ok = ok && t.Run("Serializable", func(t *testing.T) { testSerializable(t, w, programs) })

@@ -71,7 +71,7 @@ func TestPythonLibraryInstallsFromAGitURL(t *testing.T) {
 
 // TestPythonUnitTests runs the library's own tests, which need a decree binary and two databases.
 func TestPythonUnitTests(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	skipIfEmpty(t, stacks(names(pythonStacks)...))
 	python := must(t, installed.python)
@@ -86,7 +86,7 @@ func TestPythonUnitTests(t *testing.T) {
 	unittest := []string{"-m", "unittest"}
 	_, err := run(installed.source(pythonLibrary+"/tests"), env, python.args[0], unittest...)
 	check(t, err)
-	if tier.Current() < tier.Verify {
+	if tier.Current() < tier.Soak {
 		unittest = append(unittest, "test_blocks.Psycopg")
 	}
 	withReleasedLibrary(t, pythonLibrary, func(t *testing.T, released string) {

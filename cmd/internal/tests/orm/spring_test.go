@@ -31,9 +31,6 @@ func TestSpringExample(t *testing.T) {
 	t.Parallel()
 	skipIfEmpty(t, stacks("spring-data-jpa"))
 	for _, manager := range []string{"decree", "narayana"} {
-		if tier.Current() < tier.Verify && manager == "narayana" {
-			continue
-		}
 		t.Run(manager, func(t *testing.T) {
 			jar := installed.buildSpringShop(t, manager)
 			links, dropper := proxy.New(t), &commitDropper{}

@@ -23,7 +23,7 @@ var goStacks = []support{
 	{name: "pq", postgres: true, long: true}, // database/sql with lib/pq instead of pgx
 }
 
-// stacksOfCI has one stack for each language. The libraries' own tests also run there, with their adapters.
+// stacksOfCI has one stack for each language.
 var stacksOfCI = []string{"django+pgbouncer", "knex", "jdbc", "gorm"}
 
 func names(list []support) (all []string) {

@@ -23,7 +23,7 @@ import (
 func TestTutorialPrograms(t *testing.T) {
 	tier.From(t, tier.Verify)
 	selected := stacks("psycopg", "pg", "gorm", "jdbc") // One stack stands for each language.
-	if tier.Current() < tier.Verify {
+	if tier.Current() < tier.Soak {
 		selected = stacks("psycopg")
 	}
 	skipIfEmpty(t, selected)

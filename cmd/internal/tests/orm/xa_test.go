@@ -20,9 +20,6 @@ func TestJavaXAResources(t *testing.T) {
 	must(t, installed.java)
 	current, tests := must(t, installed.decree), filepath.Join(installed.dir, "java")
 	testXAResources(t, current, tests, "surefire:test")
-	if tier.Current() < tier.Verify {
-		return
-	}
 	withReleasedLibrary(t, javaLibrary, func(t *testing.T, released string) {
 		testXAResources(t, current, released, addTestsModule(t, released)...)
 	})
