@@ -67,7 +67,7 @@ func (d *tenant) CheckFitness(context.Context) ([]participants.Finding, error) {
 
 // The numbers of new checks are a budget, like those in node/cost_test.go.
 func TestRecentChecksOfManyIdleDatabases(t *testing.T) {
-	tier.From(t, tier.Verify)
+	tier.From(t, tier.CI)
 	ct.RunWithDriver(t, coordinator.Config{}, false, func(d participants.Driver) participants.Driver { return d }, func(r *ct.Rig) {
 		s := &tenantServer{Fakes: participanttest.Fakes{}, tenants: map[string]*tenant{}}
 		r.Depose()

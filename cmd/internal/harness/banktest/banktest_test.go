@@ -131,7 +131,7 @@ func seedOfAllKinds(cfg Config, n int) uint64 {
 // TestBankWithFaults injects overlapping faults of every kind, and includes MySQL if it is
 // installed. The full test repeats this over TLS.
 func TestBankWithFaults(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	const faults = 12
 	var ends []string
 	for n := range faults {

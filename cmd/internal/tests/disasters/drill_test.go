@@ -30,7 +30,7 @@ const scanMessage = "scanned the databases for forgotten commits"
 
 // TestDrill loses all disks under load, restores an old backup, and prints how long that took.
 func TestDrill(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	w := newWorld(t)
 	cluster, backup := w.clusterID(), w.Path("decree.snap")

@@ -15,7 +15,7 @@ import (
 const findingMessage = "a database has commits that the log lacks"
 
 func TestFullRestartsDoNotHalt(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	w := newWorld(t)
 	stop := w.startTraffic()
@@ -37,7 +37,7 @@ func TestFullRestartsDoNotHalt(t *testing.T) {
 }
 
 func TestStrayMarkerRowAndAFailoverDoNotHalt(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	w := newWorld(t)
 	w.payNew(kinds...)
@@ -52,7 +52,7 @@ func TestStrayMarkerRowAndAFailoverDoNotHalt(t *testing.T) {
 }
 
 func TestRehearsalDoesNotStopProduction(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	w := newWorld(t)
 	stop := w.startTraffic()

@@ -18,7 +18,7 @@ import (
 const someCommits = 200
 
 func TestOldVolumesKeepRunningIfToldToWarn(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	t.Parallel()
 	w := newWorld(t, "--on-lost-log=warn")
 	stop := w.startTraffic()

@@ -35,7 +35,7 @@ func (term *terminal) want(script string, wantExit int, wantOutput string) {
 }
 
 func TestTutorialScriptCleansUp(t *testing.T) {
-	tier.From(t, tier.CI)
+	tier.From(t, tier.Verify)
 	term := newTutorialTerminal(t)
 	start := func() (pid int, databases string) {
 		cmd := term.background(fmt.Sprintf("exec scripts/tutorial.sh -p %d start", term.base), "grep -q 'Press Ctrl-C' .background")

@@ -33,6 +33,7 @@ func withReleasedLibrary(t *testing.T, library string, test func(t *testing.T, r
 		return
 	}
 	t.Run("library of "+version, func(t *testing.T) {
+		tier.From(t, tier.Verify)
 		dir := t.TempDir() // Some tests compare their fixture with the release's manual.
 		const extract = `git archive "$1" "$2" docs/build $(git ls-tree --name-only "$1" transport/sdk/testdata) | tar -x -C "$3"`
 		_, err := run(installed.checkout, nil, "sh", "-c", extract, "sh", commit, library, dir)
@@ -48,10 +49,13 @@ var buildingRelease sync.Mutex
 func withReleasedServer(t *testing.T, test func(t *testing.T, decree string)) {
 	t.Helper()
 	version := lastRelease(t)
-	build := func(t *testing.T) string {
-		buildingRelease.Lock()
-		defer buildingRelease.Unlock()
-		return releases.Build(t, installed.checkout, version, t.TempDir(), "")
-	}
-	t.Run("server of "+version, func(t *testing.T) { test(t, build(t)) })
+	t.Run("server of "+version, func(t *testing.T) {
+		tier.From(t, tier.Verify)
+		build := func() string {
+			buildingRelease.Lock()
+			defer buildingRelease.Unlock()
+			return releases.Build(t, installed.checkout, version, t.TempDir(), "")
+		}
+		test(t, build())
+	})
 }
