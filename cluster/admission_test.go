@@ -73,6 +73,7 @@ func TestAnEmptyNodeWaitsForAnOperatorUnlessTheLeaderHasAutoAdmit(t *testing.T) 
 }
 
 func TestEveryDiskCanBeLostInTurn(t *testing.T) {
+	tier.From(t, tier.CI)
 	inMemory(t, autoAdmit, func(t *testing.T, c *clustertest.Cluster, js *journals) {
 		for i, id := range slices.Repeat(c.IDs(), 2) {
 			loseDisks(t, c, id)
@@ -86,6 +87,7 @@ func TestEveryDiskCanBeLostInTurn(t *testing.T) {
 }
 
 func TestTwoEmptyNodesOfThreeAreNotAdmitted(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, survivor := range []string{"the leader", "a follower", "down"} {
 		t.Run(survivor, func(t *testing.T) {
 			inMemory(t, autoAdmit, func(t *testing.T, c *clustertest.Cluster, _ *journals) {

@@ -177,6 +177,7 @@ func TestFollowerIsNotReadyUntilCaughtUp(t *testing.T) {
 // Failed transfers to an unreachable follower must not leave the leader rejecting entries (upstream #696).
 // Once the follower is removed, the leader must stop replicating to it.
 func TestUnreachableFollowerDoesNotBlockLeader(t *testing.T) {
+	tier.From(t, tier.CI)
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
 		leader := c.WaitLeader()

@@ -15,10 +15,12 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/decree-tx/decree/cluster/internal/storage"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A running node exits if it reads a corrupt entry. Raft would otherwise panic, or retry the read forever.
 func TestCorruptEntryStopsRunningNode(t *testing.T) {
+	tier.From(t, tier.CI)
 	onBothLogStores(t, func(t *testing.T, log LogStore) {
 		dir := memberDir(t, log)
 		s := openStore(t, dir, log)
@@ -97,6 +99,7 @@ func (f notifyingFSM) Persist(sink raft.SnapshotSink) error {
 // A running leader still has its state in memory, so it replaces a corrupt snapshot with one that it can
 // send.
 func TestRunningNodeReplacesCorruptSnapshot(t *testing.T) {
+	tier.From(t, tier.CI)
 	cfg, _ := singleNodeConfig(t, BoltDB)
 	f := notifyingFSM{"the state", make(chan struct{}, 2)}
 	cfg.FSM = f

@@ -21,6 +21,7 @@ import (
 // A spare segment is larger than a small reserve, so it must not be created if it would not leave the
 // headroom. Each attempt would otherwise fill the disk, or make the node reject transactions.
 func TestReservingLeavesTheHeadroom(t *testing.T) {
+	tier.From(t, tier.CI)
 	const size = 4 << 20
 	for disk, reserved := range map[int]int64{32 << 20: 0, 43 << 20: 0, 48 << 20: size} {
 		f := storage.NewDir(storagetest.Tmpfs(t, disk), WAL)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cluster/clustertest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // journalOf is a journal with a cluster ID.
@@ -50,6 +51,7 @@ func withRestore(t *testing.T, test func(t *testing.T, c *clustertest.Cluster, r
 }
 
 func TestARestoredNodeStartsUnlessItsPeersCanServe(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, tt := range map[string]struct {
 		clusterID string
 		prepare   func(*clustertest.Cluster)
@@ -100,6 +102,7 @@ func TestARestoredNodeWaitsForAllFormerNodesAtItsFirstStartOnly(t *testing.T) {
 }
 
 func TestAtMostOneOfThreeRestoredNodesStarts(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, gap := range []time.Duration{0, time.Millisecond, time.Second} {
 		withRestore(t, func(t *testing.T, c *clustertest.Cluster, restore func(string, string)) {
 			for _, id := range c.IDs() {

@@ -85,6 +85,7 @@ func (e *termTracker) running() int {
 // Leadership changes 15 times, through partitions, crashes and transfers. Each term has one leader, and a
 // node's work never overlaps with its next term's.
 func TestTermsNeverOverlapOnANode(t *testing.T) {
+	tier.From(t, tier.CI)
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		e := newTermTracker(t)

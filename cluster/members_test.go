@@ -22,6 +22,7 @@ import (
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // addNode starts a node without peers and has the leader add it.
@@ -49,6 +50,7 @@ func peer(id string) cluster.Peer {
 // A fourth node is added to a cluster with a backlog. It receives every entry, and rejoins automatically after a
 // restart.
 func TestAddNode(t *testing.T) {
+	tier.From(t, tier.CI)
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
 		for i := range 200 {
@@ -117,6 +119,7 @@ func sendRequest(t *testing.T, c *clustertest.Cluster, to, request string) (stri
 
 // The leader has compacted the entries that the new node needs, so it sends a snapshot.
 func TestAddedNodeCatchesUpFromSnapshot(t *testing.T) {
+	tier.From(t, tier.CI)
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		c := clustertest.New(t, clustertest.Options{LogStore: logStore, FSM: js.make, Configure: func(cfg *cluster.Config) {
@@ -218,6 +221,7 @@ func (c raftBlockerConn) Read(p []byte) (int, error) {
 // The new node is admitted but receives no entries. It stays a non-voter, which does not delay commits, and a
 // second AddNode completes the change.
 func TestAddNodeResumesAfterTimeout(t *testing.T) {
+	tier.From(t, tier.CI)
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		var blocked atomic.Bool

@@ -97,6 +97,7 @@ func TestOldPeersAreRefusedUntilAllNodesAreUpgraded(t *testing.T) {
 }
 
 func TestAnEmptyNodeDoesNotJoinOldPeers(t *testing.T) {
+	tier.From(t, tier.CI)
 	levels := map[string]uint32{}
 	inMemory(t, func(cfg *cluster.Config) { autoAdmit(cfg); atLevels(levels)(cfg) }, func(t *testing.T, c *clustertest.Cluster, _ *journals) {
 		c.Crash("n2")

@@ -11,10 +11,13 @@ import (
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // As root, the directory belongs to another account. Any other user can check only a directory of its own.
 func TestOfflineCommandsLeaveFilesToTheDirectorysOwner(t *testing.T) {
+	tier.From(t, tier.CI)
 	owner, log := cmp.Or(os.Geteuid(), 65534), hclog.NewNullLogger()
 	for _, kind := range []LogStore{BoltDB, WAL} {
 		dir := t.TempDir()

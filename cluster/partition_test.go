@@ -14,6 +14,7 @@ import (
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // The leader's messages arrive, but the responses are lost. It steps down with an entry in flight, and the
@@ -174,6 +175,7 @@ func TestAcknowledgedEntriesSurvivePartitions(t *testing.T) {
 // An isolated follower fails to start elections. PreVote keeps it from raising its term, so it does not
 // depose the leader when it returns.
 func TestRejoiningFollowerDoesNotDeposeLeader(t *testing.T) {
+	tier.From(t, tier.CI)
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
 		before := c.WaitLeader().Status()

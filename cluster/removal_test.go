@@ -114,6 +114,7 @@ func TestNodeRemovedWhileDownStops(t *testing.T) {
 
 // However long a node is isolated, it must not conclude that it was removed.
 func TestIsolatedNodeDoesNotStop(t *testing.T) {
+	tier.From(t, tier.CI)
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
 		away := follower(c)

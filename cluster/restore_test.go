@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/decree-tx/decree/cluster/internal/storage"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func singleNode(log LogStore) SingleNode {
@@ -65,6 +66,7 @@ func TestRestoreRequiresEmptyDirectory(t *testing.T) {
 }
 
 func TestFirstStartChoosesTheLogStoreAfterARestore(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, tt := range []struct{ restored, started, want LogStore }{
 		{"", "", BoltDB}, {"", WAL, WAL}, {"", BoltDB, BoltDB}, {BoltDB, "", BoltDB}, {WAL, "", WAL},
 	} {

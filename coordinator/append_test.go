@@ -11,6 +11,7 @@ import (
 	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 type appendingMailbox struct{ *ct.Mailbox }
@@ -90,6 +91,7 @@ func TestNoMessageIsAppendedAfterTheCommit(t *testing.T) {
 }
 
 func TestAppendedMessagesCountAgainstTheLimits(t *testing.T) {
+	tier.From(t, tier.CI)
 	ct.Run(t, coordinator.Config{MaxPayload: 900, MaxTransactionBytes: 900, MaxUndecidedBytes: 1000}, func(r *ct.Rig) {
 		r.Drivers["mailbox"] = appendingMailbox{r.Mail}
 		one, other := r.BeginInteractive(), r.BeginInteractive()

@@ -12,6 +12,7 @@ import (
 	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests cover resource limits, input validation and the isolation of failing participants (R10, R14).
@@ -163,6 +164,7 @@ func TestHorizonNeverPassesAnUndeliveredBranch(t *testing.T) {
 // While a commit keeps failing, Submit returns the decision before the client's deadline, and never reports
 // it as delivered (R10, R11).
 func TestNotDeliveredBeforeEveryBranchAcknowledged(t *testing.T) {
+	tier.From(t, tier.CI)
 	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
 		id := r.NewID()
 		r.Fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("down"), Stay: true})

@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A deferred branch never receives an abort, and receives a commit only after the decision. The log keeps its
@@ -71,6 +72,7 @@ func TestInvalidPayloadIsRejected(t *testing.T) {
 // Once too many bytes are waiting for one participant, new transactions with it are rejected. Other
 // participants are not affected.
 func TestUndeliveredBytesAreBounded(t *testing.T) {
+	tier.From(t, tier.CI)
 	ct.Run(t, coordinator.Config{MaxPayload: coordinator.MaxOwedBytes, MaxTransactionBytes: coordinator.MaxOwedBytes, MaxUndecidedBytes: 2 * coordinator.MaxOwedBytes}, func(r *ct.Rig) {
 		r.Mail.SetDown(true)
 		large := coordinator.Submission{ID: r.NewID(), Wait: coordinator.WaitDecision, Branches: []txn.Branch{quotaBranch("mail")}}
@@ -166,6 +168,7 @@ func TestMessageWaitsWhileItsDatabaseIsDown(t *testing.T) {
 }
 
 func TestMessageWaitsForAnOperatorIfItsDatabaseLostTheCommit(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, as := range []txn.Decision{txn.Commit, txn.Abort} {
 		ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
 			s := ct.Transfer(r.NewID(), "mail", "a")

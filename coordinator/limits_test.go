@@ -11,6 +11,7 @@ import (
 	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests take each admission and queue limit to its edge (R14). One more request is rejected or waits,
@@ -209,6 +210,7 @@ func TestDownParticipantIsTriedOneAtATime(t *testing.T) {
 // A branch that always fails keeps its backoff, although other deliveries keep showing that the participant
 // is up (R14).
 func TestPoisonedBranchKeepsItsBackoff(t *testing.T) {
+	tier.From(t, tier.CI)
 	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
 		poisoned := r.NewID()
 		r.Fakes["a"].Script(participanttest.Commit, poisoned, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})

@@ -17,6 +17,7 @@ import (
 	ct "github.com/decree-tx/decree/coordinator/internal/coordinatortest"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // broker extends mailbox with ordered keys. Its payloads are "KEY,KEY:BODY", and it rejects the body "bad".
@@ -101,6 +102,7 @@ func message(payload string, until coordinator.Wait) coordinator.Submission {
 }
 
 func TestMessagesOfAKeyArriveInTheOrderOfTheirDecisions(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, maxRun := range []int{1, 16} {
 		runWithBroker(t, maxRun, func(r *ct.Rig, b *broker) {
 			b.fails = func() bool { return rand.N(10) == 0 }

@@ -92,6 +92,7 @@ func TestCommitsContinueUnderOverload(t *testing.T) {
 }
 
 func TestBurstThatFitsItsTimeoutCommits(t *testing.T) {
+	tier.From(t, tier.CI)
 	service := func() *model { return &model{workers: 7, prepare: takes(250 * time.Millisecond)} }
 	for _, m := range []func() *model{shop, service} {
 		for n, period := range map[int]time.Duration{400: 0, 670: 10 * time.Second} {
@@ -233,6 +234,7 @@ func (r *loadRig) block() (coordinator.Result, error) {
 }
 
 func TestBlocksAtAHungServiceLeavePreparedSlotsToOthers(t *testing.T) {
+	tier.From(t, tier.CI)
 	underLoad(t, coordinator.Config{}, onOneServer(100, "orders", "crm"), func(t *testing.T, r *loadRig) {
 		r.arrive(2000, 40*time.Second, r.block)
 		others := r.arrive(400, 40*time.Second, r.order("", usualTimeout, "orders", "crm"))
@@ -244,6 +246,7 @@ func TestBlocksAtAHungServiceLeavePreparedSlotsToOthers(t *testing.T) {
 }
 
 func TestBlocksKeepCommittingAndAreRefusedAtEnlist(t *testing.T) {
+	tier.From(t, tier.CI)
 	build := func() models {
 		all := onOneServer(100, "orders")()
 		all["payment"] = &model{workers: 4, prepare: takes(200 * time.Millisecond)}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/fsmpb"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // newAuditedJournal returns a journal at the newest level.
@@ -154,6 +155,7 @@ func TestAuditTrailIsPaged(t *testing.T) {
 // The trail is bounded in length, age and heap usage (R14). The newest record is always kept, so
 // that the numbering continues after a restore.
 func TestAuditTrailIsBounded(t *testing.T) {
+	tier.From(t, tier.CI)
 	j := newAuditedJournal(t)
 	var before, after runtime.MemStats
 	runtime.GC()
@@ -204,6 +206,7 @@ func encoded(t tester, j *journal, c Command) []byte {
 // This test reads the trail and takes snapshots while records are added. Run it with the race
 // detector.
 func TestAuditTrailReadsAreConsistent(t *testing.T) {
+	tier.From(t, tier.CI)
 	j := newAuditedJournal(t)
 	done := make(chan struct{})
 	read := make(chan struct{})

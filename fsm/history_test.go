@@ -16,6 +16,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // replica is a machine with a history store, on a disk that can crash.
@@ -343,6 +344,7 @@ func (j *journal) payMany(prefix string, n int) {
 }
 
 func TestSnapshotsAndTransfersDoNotGrowWithTheHistory(t *testing.T) {
+	tier.From(t, tier.CI)
 	j, leader := historyJournal(t)
 	defer leader.close()
 	j.payMany("early", 100)
@@ -473,6 +475,7 @@ func TestATransactionThatLosesItsCommitIsCountedOnce(t *testing.T) {
 }
 
 func TestTheSummaryStaysSmallAndAccurate(t *testing.T) {
+	tier.From(t, tier.CI)
 	const seconds, perSecond = 30 * 24 * 3600, 2
 	var s storedSummary
 	for i := range seconds {

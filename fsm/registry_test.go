@@ -162,6 +162,7 @@ func TestTheRegistryIsBounded(t *testing.T) {
 
 // However payloads are added, their total is limited to less than one snapshot record (R14).
 func TestLargestTransactionFitsInASnapshot(t *testing.T) {
+	tier.From(t, tier.CI)
 	j := newJournal(t)
 	half := make([]byte, MaxTransactionBytes/2)
 	id := idAt(j.now, 1)

@@ -218,6 +218,7 @@ func populatedJournal(t tester) *journal {
 // This test flips each bit of a snapshot and truncates it at each byte. Every variant must be
 // rejected without changing the state.
 func TestDamagedSnapshotsAreRefused(t *testing.T) {
+	tier.From(t, tier.CI)
 	good := persist(t, populatedJournal(t).m)
 	m := newJournal(t).m
 	m.halt = func(error) {} // A corrupt version can look like a newer one, which halts the node.

@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A new leader uses Open to find the transactions to resume (R13), whether they are Active,
@@ -116,6 +117,7 @@ func TestQueryFiltersSelectTransactions(t *testing.T) {
 // A query without matches stops after a bounded scan and returns a cursor to continue from. Pages
 // are bounded too (R14).
 func TestListBoundsItsScanAndPage(t *testing.T) {
+	tier.From(t, tier.CI)
 	j := newJournal(t)
 	const n = scanLimit + 500
 	for i := range n {

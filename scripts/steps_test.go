@@ -169,6 +169,7 @@ func TestStepWithItsOwnInputsRunsAgainOnlyWhenTheyChange(t *testing.T) {
 }
 
 func TestRunFailsIfItCannotRecord(t *testing.T) {
+	tier.From(t, tier.CI)
 	newCheckout(t).expect("XDG_CACHE_HOME=$PWD/main.go bash check", 1, "a", "cannot record a")
 }
 

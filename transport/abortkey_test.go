@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -24,6 +25,7 @@ import (
 // An inquiry is undecided for as long as the leader retries a request, so it shows when the
 // leader has learned of the cancellation.
 func TestCancellationReachesTheLeader(t *testing.T) {
+	tier.From(t, tier.CI)
 	x := newTestCluster(t)
 	x.fakes["b"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked"), Stay: true})
 	ways := map[string]func(context.Context, *member, *decreev1.SubmitRequest) error{

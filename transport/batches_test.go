@@ -11,10 +11,12 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
 func TestTimelineListsTheMembersOfABatch(t *testing.T) {
+	tier.From(t, tier.CI)
 	x := newTeams(t, shopScope, "")
 	now, serial := txid(t).Time(), 0
 	stage := func(after time.Duration) txn.Stage {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -142,6 +143,7 @@ const maxAllocations = 40
 
 // This test counts allocations because, unlike time, they do not depend on the machine.
 func TestSubmissionAllocations(t *testing.T) {
+	tier.From(t, tier.CI)
 	w := &testNetwork{}
 	n := w.serve(t, "n1", func(c *Config) { c.Coordinator = &benchCoordinator{fakeCoordinator: &fakeCoordinator{}} })
 	n.node.believe("n1")

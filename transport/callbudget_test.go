@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
 )
@@ -133,6 +134,7 @@ func checkOtherCallsSucceed(t *testing.T, conn *grpc.ClientConn) {
 }
 
 func TestWaitingCallsDoNotFillTheConnectionsOfAClientOrAFollower(t *testing.T) {
+	tier.From(t, tier.CI)
 	w := &testNetwork{}
 	leader, follower := w.leader(t, "n1"), w.serve(t, "n2", nil)
 	f, slow, conn := newFlood(t, leader), txid(t), follower.dial(t)

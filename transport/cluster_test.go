@@ -29,6 +29,7 @@ import (
 )
 
 func TestEveryNodeServesGRPCAndHTTP(t *testing.T) {
+	tier.From(t, tier.CI)
 	x := newTestCluster(t)
 	for _, m := range x.members {
 		id := newID(t)
@@ -229,6 +230,7 @@ func TestClientsNeverNoticeAFailover(t *testing.T) {
 // Even when the leader shuts down gracefully, clients see no error and no abort that Run does not
 // retry. A submission that is being staged during the leader change may be presumed aborted (R6).
 func TestGracefulStopUnderLoad(t *testing.T) {
+	tier.From(t, tier.CI)
 	x := newTestCluster(t)
 	var stop atomic.Bool
 	var done atomic.Int64
@@ -410,6 +412,7 @@ func TestWatchAtAFollower(t *testing.T) {
 
 // A follower reports a participant as soon as its registration has returned.
 func TestParticipantsAtAFollower(t *testing.T) {
+	tier.From(t, tier.CI)
 	x := newTestCluster(t)
 	follower, err := client.New(client.Config{Endpoints: []string{x.follower().api}})
 	if err != nil {

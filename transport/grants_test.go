@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
@@ -94,6 +95,7 @@ func externalCalls(t *testing.T, conn *grpc.ClientConn, participant string) map[
 func errorOf[T any](_ T, err error) error { return err }
 
 func TestGrantLimitsEveryWayToAddABranch(t *testing.T) {
+	tier.From(t, tier.CI)
 	asJSON, err := structpb.NewValue(map[string]any{"statements": []any{map[string]any{"sql": "DELETE FROM stock"}}})
 	if err != nil {
 		t.Fatal(err)

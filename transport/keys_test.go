@@ -132,6 +132,7 @@ func TestAKeyCommitsOnceThroughFailovers(t *testing.T) {
 }
 
 func TestKeyedSubmissionRetriesLockConflicts(t *testing.T) {
+	tier.From(t, tier.CI)
 	x := newTestCluster(t)
 	locked := participanttest.Answer{Vote: participants.Conflict("alice is locked")}
 	x.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, locked, locked)

@@ -24,6 +24,7 @@ import (
 	"github.com/decree-tx/decree/fsm/support/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 	"github.com/decree-tx/decree/transport/internal/apierr"
@@ -274,6 +275,7 @@ func newOpenExport(t *testing.T, forwarded bool) *openExport {
 }
 
 func TestEveryEndOfAnExportReleasesItsSnapshots(t *testing.T) {
+	tier.From(t, tier.CI)
 	stop := func(t *testing.T, n *testNode) {
 		if err := n.Stop(readContext(t)); err != nil {
 			t.Errorf("the export delayed the shutdown: %v", err)

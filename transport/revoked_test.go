@@ -14,12 +14,14 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/access"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
 )
 
 func TestRevokingATokenEndsGRPCWatches(t *testing.T) {
+	tier.From(t, tier.CI)
 	token, line := access.NewToken(certs.Identity{Role: certs.Reader, Name: "page"})
 	c := newSecuredCluster(t, line)
 	n := c.leaderNode("n1")
@@ -44,6 +46,7 @@ func TestRevokingATokenEndsGRPCWatches(t *testing.T) {
 
 // The gateway must keep the token, and not only its identity, so that it can be rechecked.
 func TestRevokingATokenEndsHTTPWatches(t *testing.T) {
+	tier.From(t, tier.CI)
 	token, line := access.NewToken(certs.Identity{Role: certs.Reader, Name: "page"})
 	c := newSecuredCluster(t, line)
 	n := c.leaderNode("n1")

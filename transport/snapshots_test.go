@@ -8,6 +8,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -17,6 +18,7 @@ import (
 // cannot override a transaction that the cluster decides.
 
 func TestSnapshotFromEveryNode(t *testing.T) {
+	tier.From(t, tier.CI)
 	x := newTestCluster(t)
 	for _, m := range x.members {
 		r, err := x.client.Submit(x.ctx(), client.Transaction{Branches: []client.Branch{client.JSON("a", nil), client.JSON("b", nil)}})

@@ -23,6 +23,7 @@ import (
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apierr"
 	"github.com/decree-tx/decree/transport/internal/apireq"
@@ -390,6 +391,7 @@ func TestStreamedTimeoutSetsTheDeadline(t *testing.T) {
 
 // The node stops waiting for an asynchronous submission no later than its deadline.
 func TestAsyncSubmissionStopsWaitingAtItsDeadline(t *testing.T) {
+	tier.From(t, tier.CI)
 	n := (&testNetwork{}).leader(t, "n1")
 	causes := make(chan error, 1)
 	n.coordinator.submit = func(ctx context.Context, s coordinator.Submission) (coordinator.Result, error) {

@@ -19,6 +19,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/decree-tx/decree/cluster"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func mustOpen(t interface{ Fatal(...any) }, d *Disk) cluster.Store {
@@ -264,6 +265,7 @@ func TestNodeExitsWhenDiskFailsOrHangs(t *testing.T) {
 
 // A wiped node has forgotten its votes, so it must not rejoin under its old id (R15).
 func TestNodeWithWipedDiskCannotRejoin(t *testing.T) {
+	tier.From(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		c := New(t, Options{FSM: func(string) raft.FSM { return &counter{} }, Memory: true})
 		c.Apply([]byte("a"))

@@ -318,6 +318,7 @@ func TestJobsAskLittleOfTheTerm(t *testing.T) {
 // The SDKs may depend on the OpenTelemetry API, but not on its SDK or exporters, Prometheus, Raft
 // or GORM.
 func TestSDKsAreLight(t *testing.T) {
+	tier.From(t, tier.CI)
 	out, err := exec.Command("go", "list", "-deps", "../../transport/client", "../../transport/branch", "../../transport/branch/decreesql").CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v: %s", err, out)

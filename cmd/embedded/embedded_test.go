@@ -186,6 +186,7 @@ func TestRestartFinishesWhatWasOwed(t *testing.T) {
 }
 
 func TestServiceMovesToItsOwnServer(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	dir, txid := leaveOwed(t)
 	db, err := bbolt.Open(filepath.Join(dir, "service-stock.db"), 0o600, nil)
@@ -242,6 +243,7 @@ func TestKeyThatCloseAbortedCommitsAfterARestart(t *testing.T) {
 }
 
 func TestDatabaseCommitsTogetherWithAService(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := databases.Shared(t, databases.Postgres)
 	database := databases.FreshDatabase(t, server)

@@ -92,6 +92,7 @@ func TestNewClusterRefusesADatabaseWithAnotherClustersCommits(t *testing.T) {
 }
 
 func TestRealResourceNeedsADirectoryOrTemporary(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	const remote = "stock: {driver: grpc, target: 'stock.invalid:1'}"
 	wantError(t, embedded.Config{Participants: remote}.Validate(), "stock", "Config.Dir", "Config.Temporary")

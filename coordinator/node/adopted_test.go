@@ -84,6 +84,7 @@ func TestAdoptedBranchIsAnOrdinaryDelivery(t *testing.T) {
 }
 
 func TestRecoveredCommitIsNotReplayedWithoutItsResults(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		before, slow := x.mustCommit("before", "orders"), participanttest.Answer{Vote: participants.Yes(), Delay: time.Second}
 		x.Fakes["billing"].Script(participanttest.Prepare, participanttest.AnyTx, slow)

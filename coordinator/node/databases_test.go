@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 const confirmInterval, horizonStep = rules.ConfirmInterval, rules.HorizonStep
@@ -204,6 +205,7 @@ func TestAnotherDatabaseIsCheckedOnlyIfItIsACopy(t *testing.T) {
 }
 
 func TestTheHorizonWaitsForUncheckedCommits(t *testing.T) {
+	tier.From(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		x := newFailoverCluster(t, func(c *Config) { c.MaxRetained = 1 })
 		lastHorizon := func() (horizon txn.Time) {
@@ -301,6 +303,7 @@ func TestDriverCannotSaveOverANewerRecordOfThePrimary(t *testing.T) {
 }
 
 func TestHorizonWaitsForEveryNameOfAMarkerTable(t *testing.T) {
+	tier.From(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		x := newFailoverCluster(t)
 		// The driver of "a" cannot check commits, so the check that its failover requires never finishes.

@@ -17,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // replicatedDriver simulates a database with several servers, one of which is reachable. It rejects a server
@@ -184,6 +185,7 @@ func (x failoverCluster) restartLeader() {
 }
 
 func TestTheNextLeaderReportsExactlyTheLostCommits(t *testing.T) {
+	tier.From(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		x := newFailoverCluster(t)
 		lost := x.pay("order-1")

@@ -281,6 +281,7 @@ func TestRestoreAdoptsCommitsAndBlocksTheirKeys(t *testing.T) {
 }
 
 func TestOperatorCannotOvertakeTheScan(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		restore := x.backUp()
 		paid := x.mustCommit("paid", "orders")
@@ -300,6 +301,7 @@ func TestOperatorCannotOvertakeTheScan(t *testing.T) {
 }
 
 func TestKeysThatLeaveNoRowStayLost(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		x.Fakes["orders"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.Vote{Kind: txn.VoteReadOnly}, Stay: true})
 		restore := x.backUp()
@@ -375,6 +377,7 @@ func TestKeysWaitForEveryDatabase(t *testing.T) {
 }
 
 func TestKeysStayLostIfRowsWereDeleted(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
 		restore := x.backUp()
 		deleted := x.mustCommit("deleted", "orders")

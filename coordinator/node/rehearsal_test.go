@@ -98,6 +98,7 @@ func TestUsingAServiceFinishesItsAdoptedBranches(t *testing.T) {
 }
 
 func TestMovedDatabaseIsComparedWithTheOthers(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		id := newID()
 		x.setTable("billing", markerTable{stray: id, strayStatus: participants.StatusAborted})
@@ -113,6 +114,7 @@ func TestMovedDatabaseIsComparedWithTheOthers(t *testing.T) {
 }
 
 func TestFirstBlockAtADatabaseWaitsForItsFence(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		x.rehearse()
 		c := x.leader(nil).Coordinator
@@ -166,6 +168,7 @@ func TestAcceptedKeysRunAtTheFirstAttempt(t *testing.T) {
 }
 
 func TestOperatorsAbortNeedsEveryDatabaseUnlessItIsForced(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(t *testing.T, x *witnessCluster) {
 		now := newID().Time()
 		id := func(key string) txn.TxID { return txn.KeyedID(txn.Owner{}, key, now) }
@@ -196,6 +199,7 @@ func TestOperatorsAbortNeedsEveryDatabaseUnlessItIsForced(t *testing.T) {
 }
 
 func TestOperatorsAbortReadsEveryRowOfItsMillisecond(t *testing.T) {
+	tier.From(t, tier.CI)
 	withWitnesses(t, func(_ *testing.T, x *witnessCluster) {
 		var rows []participants.Marker
 		for n, now := 0, newID().Time(); n < 2*recovery.PageRows; n++ {

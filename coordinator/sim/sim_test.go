@@ -67,6 +67,7 @@ func TestFailovers(t *testing.T) {
 // Without cluster faults there is only one term, however clients and participants behave. Any term that the
 // other tests count is therefore caused by a fault.
 func TestLeaderIsStableWithoutFaults(t *testing.T) {
+	tier.From(t, tier.CI)
 	p := Plan{Seed: *seed, Failovers: 50, Calm: true}
 	tally, _ := runWorld(t, p)
 	if tally.Failovers+tally.Spontaneous > 0 {

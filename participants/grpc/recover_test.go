@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/participants/participanttest/stub"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
 
@@ -108,6 +109,7 @@ func TestRecoverReturnsAllPages(t *testing.T) {
 // The whole list is rejected if it has another cluster's branch or an invalid ID, is too long, or
 // is truncated.
 func TestInvalidRecoverListIsRejected(t *testing.T) {
+	tier.From(t, tier.CI)
 	good := uuid.Must(uuid.NewV7()).String()
 	endless := func(out grpc.ServerStreamingServer[participantv1.RecoverResponse]) error {
 		page := &participantv1.RecoverResponse{}

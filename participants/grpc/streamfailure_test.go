@@ -14,6 +14,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/stub"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/api/decree/participant/callmany"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
@@ -113,6 +114,7 @@ func TestQueueIsBoundedWhenServiceStopsReading(t *testing.T) {
 // A broken stream fails each of its calls once, and no others. While streams keep breaking, the
 // driver backs off, so that most calls succeed as unary RPCs.
 func TestBrokenStreamsAreReopenedWithBackoff(t *testing.T) {
+	tier.From(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		const many = 50
 		limit := many // calls until the stream breaks

@@ -209,6 +209,7 @@ func TestExampleAfterATornWrite(t *testing.T) {
 }
 
 func TestExamplePages(t *testing.T) {
+	tier.From(t, tier.CI)
 	c := startCounter(t, filepath.Join(t.TempDir(), "journal"))
 	p := open(t, httpparticipant.Config{URL: c.url})
 	listed := map[string]bool{}
@@ -241,6 +242,7 @@ func TestExamplePages(t *testing.T) {
 
 // An invalid request is rejected and not journaled, because it could not be replayed.
 func TestExampleRejectsInvalidRequests(t *testing.T) {
+	tier.From(t, tier.CI)
 	journal := filepath.Join(t.TempDir(), "journal")
 	c := startCounter(t, journal)
 	for _, body := range []string{

@@ -22,6 +22,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	httpparticipant "github.com/decree-tx/decree/participants/http"
 	"github.com/decree-tx/decree/participants/participanttest/stub"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // post sends a body as curl would.
@@ -123,6 +124,7 @@ func TestMalformedRequests(t *testing.T) {
 
 // A request that is not part of the protocol gets a status code that says why.
 func TestHandlerRejectsNonProtocolRequests(t *testing.T) {
+	tier.From(t, tier.CI)
 	url := serve(t, httpparticipant.Handler(untouched(t), httpparticipant.Options{}))
 	for name, tc := range map[string]struct {
 		method, path, kind string

@@ -139,6 +139,7 @@ func TestOpenRejectsForeignAndCorruptFiles(t *testing.T) {
 
 // bbolt keeps two meta pages so that it can survive the loss of one.
 func TestOpenSurvivesOneCorruptMetaPage(t *testing.T) {
+	tier.From(t, tier.CI)
 	page := os.Getpagesize()
 	for i := range 2 {
 		path, _ := written(t)

@@ -17,9 +17,11 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestConformance(t *testing.T) {
+	tier.From(t, tier.CI)
 	participanttest.Run(t, participanttest.Harness{Start: func(t *testing.T) *participanttest.Subject {
 		driver := new(Driver)
 		config := fmt.Appendf(nil, `{"path": %q}`, filepath.Join(t.TempDir(), "bank.db"))

@@ -221,6 +221,7 @@ func TestKafkaDetectsOutageWhileIdle(t *testing.T) {
 
 // A commit fails when the server answers wrongly or never answers.
 func TestKafkaCommitFailsOnNonKafkaServer(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, answer := range map[string]func(net.Conn){
 		"silent":   func(net.Conn) {},
 		"huge":     func(c net.Conn) { c.Write(binary.BigEndian.AppendUint64(nil, 0x7fffffff<<32|1)) }, // The client sees any error.

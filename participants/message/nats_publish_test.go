@@ -139,6 +139,7 @@ func storesAfterLossOfQuorum(t *testing.T) {
 }
 
 func TestNATSRejectionConcernsOneMessage(t *testing.T) {
+	tier.From(t, tier.CI)
 	server := brokers.NATS(t, `max_payload: 4096
 authorization: {users: [{user: a, password: pw, permissions: {publish: {deny: "orders.secret"}}}]}`)
 	js := stream(t, server.Address, nats.UserInfo("a", "pw"))

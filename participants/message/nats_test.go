@@ -292,6 +292,7 @@ func (c lazyContext) Value(key any) any           { return c().Value(key) }
 
 // Calls end with their context even if the server has stopped reading.
 func TestNATSCallsEndWithTheirContext(t *testing.T) {
+	tier.From(t, tier.CI)
 	frozen, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

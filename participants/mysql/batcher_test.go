@@ -98,6 +98,7 @@ func TestMembersGetTheResultsThatTheyGetAlone(t *testing.T) {
 }
 
 func TestPassFindsEveryFailureAndLeavesNothing(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.open(t, rawSQL)

@@ -11,6 +11,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // refusedBranch is neither a constraint violation nor a conflict that a library retries.
@@ -98,6 +99,7 @@ func wantConfirmation(t *testing.T, p *participant, b participants.Branch, words
 }
 
 func TestBranchSQL(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := borrowServer(t)
 	db, other := newTestDatabase(t, server), newTestDatabase(t, server)
@@ -169,6 +171,7 @@ func TestBranchSQL(t *testing.T) {
 }
 
 func TestConfirmRequiresTheMarkerRow(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := borrowServer(t)
 	db, other := newTestDatabase(t, server), newTestDatabase(t, server)

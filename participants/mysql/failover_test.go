@@ -242,6 +242,7 @@ func checkSwitchover(t *testing.T, b *testDatabase, p *participant, replica *dat
 }
 
 func TestCheckCommitsClaimsNoLossWithoutProof(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := b.open(t, "")
@@ -293,6 +294,7 @@ func TestMovedConnectionIsReplaced(t *testing.T) {
 }
 
 func TestAnotherLoginEndsBranches(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	blue, green := b.login(t, "blue")(b.server), b.login(t, "green")(b.server)
@@ -318,6 +320,7 @@ func TestAnotherLoginEndsBranches(t *testing.T) {
 // A replica that started in the same second as its primary can give the connection ID in a replicated
 // marker row to the session that reads InnoDB's transactions. That session must not wait for itself.
 func TestTransactionListOmitsItsReader(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	p := b.open(t, "")

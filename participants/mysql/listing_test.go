@@ -13,6 +13,7 @@ import (
 
 // This load crashes MySQL if branches are committed on the sessions that run them (see takeToEnd).
 func TestServerSurvivesXARecoverDuringCommits(t *testing.T) {
+	tier.From(t, tier.CI)
 	// This test is not parallel, because its load would starve the other tests.
 	const listers, writers = 8, 8
 	commits := 25 // MariaDB does not detach branches, so it cannot crash in this way.

@@ -170,6 +170,7 @@ func TestProbeSuggestsSQLForMissingTablesAndPrivileges(t *testing.T) {
 }
 
 func TestProbeReportsEveryInvalidCatalogueStatement(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)
@@ -190,6 +191,7 @@ func TestProbeReportsEveryInvalidCatalogueStatement(t *testing.T) {
 }
 
 func TestProbeRejectsAnUnknownTableVersion(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := borrowServer(t)
 	b := newTestDatabase(t, server)

@@ -147,6 +147,7 @@ func TestObstaclesInTheDatabase(t *testing.T) {
 
 // The proof does not examine the tables that a cascade changes. It relies on the server's error instead.
 func TestSecondCascadeToAVersionedRowRunsAlone(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	if db.isMySQL() {
@@ -185,6 +186,7 @@ func TestSafeFunctionsAreBuiltIn(t *testing.T) {
 }
 
 func TestProofNeedsToSeeTheTriggers(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	user := "u" + db.database[len("test_"):]

@@ -41,6 +41,7 @@ func TestLeftoversOfAnotherClusterAreListed(t *testing.T) {
 
 // XA RECOVER shows the whole server's branches to both participants.
 func TestRecoverOmitsBranchesOfOtherDatabases(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := borrowServer(t)
 	one, two := newTestDatabase(t, server), newTestDatabase(t, server)

@@ -51,6 +51,7 @@ func TestReturnedValuesAreEncodedWithoutLoss(t *testing.T) {
 }
 
 func TestVoteCarriesTheReturnedRows(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE orders (id INT AUTO_INCREMENT PRIMARY KEY, item VARCHAR(20)) AUTO_INCREMENT = 17")
@@ -83,6 +84,7 @@ func TestVoteCarriesTheReturnedRows(t *testing.T) {
 
 // Some of these statements would run for hours unless they are killed.
 func TestOversizedResultCancelsTheStatement(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE ten (k INT)")

@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // waitingConn counts round trips. It skips resets, because no caller waits for them.
@@ -30,6 +31,7 @@ func (c waitingConn) Write(b []byte) (int, error) {
 // This test counts a branch's round trips and statements, each of which is a significant part of
 // its cost.
 func TestRoundTrips(t *testing.T) {
+	tier.From(t, tier.CI)
 	// This test is not parallel, because a slow background inspection would be counted.
 	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
 	b.exec(t, "INSERT INTO account VALUES ('1', 1000)")
@@ -158,6 +160,7 @@ func TestSessionSetupFailsWithoutItsNamedLock(t *testing.T) {
 }
 
 func TestBatchTakesThreeRoundTrips(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(t, "INSERT INTO account VALUES ('1', 1000)")

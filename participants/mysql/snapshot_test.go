@@ -64,6 +64,7 @@ func wantRetryable(t *testing.T, err error, text string) {
 }
 
 func TestSnapshotShowsExactlyTheAcknowledgedCommits(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b, p := newRawDatabase(t)
 	next := b.open(t, "") // the next leader, which has to take over the branch
@@ -95,6 +96,7 @@ func TestReadUsesCatalogueArgumentsAndLargerLimit(t *testing.T) {
 }
 
 func TestReadIsRejectedWithTheReason(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b, p := newRawDatabase(t)
 	b.exec(t, "CREATE FUNCTION touch() RETURNS INT MODIFIES SQL DATA BEGIN INSERT INTO counter VALUES ('touched', 1); RETURN 1; END")

@@ -10,6 +10,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestCommitRepeatedAfterTheTablesWereRestoredIsAHazard(t *testing.T) {
@@ -44,6 +45,7 @@ func TestCommitRepeatedAfterTheTablesWereRestoredIsAHazard(t *testing.T) {
 }
 
 func TestParticipantsShareASchemaThatRegistrationCreates(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	server := borrowServer(t)
 	db, otherDB := newTestDatabase(t, server), newTestDatabase(t, server)
@@ -87,6 +89,7 @@ func TestParticipantsShareASchemaThatRegistrationCreates(t *testing.T) {
 }
 
 func TestMovedTablesKeepTheIdentityAndTheProofOfCommits(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	r, b := db.registered(t, db.server.DSN(db.database), ""), branchOf(add("tea"))

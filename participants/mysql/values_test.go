@@ -249,6 +249,7 @@ func TestBinaryArgumentNeedsAType(t *testing.T) {
 }
 
 func TestBinaryParameterOfTheCatalogueNeedsAType(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE v (name TEXT, photo TEXT, typed BINARY(16))")
@@ -290,6 +291,7 @@ func TestBitExpressionsReturnTheirValue(t *testing.T) {
 }
 
 func TestTimestampsInTheRepeatedHour(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE e (id INT, at TIMESTAMP NULL, wall DATETIME)")

@@ -69,6 +69,7 @@ func TestOnlyAnUpdateByPrimaryKeyThatChangesNoIndexCannotWait(t *testing.T) {
 }
 
 func TestLaterMemberChangesOnlyItsOwnRow(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.execAll(t, "CREATE TABLE stock (shop INT, item BINARY(2), n INT, PRIMARY KEY (shop, item), KEY (item))",

@@ -20,6 +20,7 @@ func commitRepeatedly(t *testing.T, p *participant, payload []byte) {
 
 // The value is valid for both the old and the new type, but means something different for each.
 func TestCachedStatementUsesTheNewColumnType(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE visit (at timestamp)")
@@ -38,6 +39,7 @@ func TestCachedStatementUsesTheNewColumnType(t *testing.T) {
 }
 
 func TestCachedStatementDropsTheOldDomainCheck(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("CREATE DOMAIN few AS int CHECK (VALUE < 10); CREATE TABLE guests (n few)")
@@ -52,6 +54,7 @@ func TestCachedStatementDropsTheOldDomainCheck(t *testing.T) {
 }
 
 func TestNowLiteralIsEvaluatedForEachBranch(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE visit (at timestamptz)")

@@ -91,6 +91,7 @@ func TestGroupConfirmsOnlyMarkedBranchesThatItCanEnd(t *testing.T) {
 }
 
 func TestCancelledConfirmationDoesNotFailItsGroup(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.participant()
@@ -124,6 +125,7 @@ func TestCancelledConfirmationDoesNotFailItsGroup(t *testing.T) {
 }
 
 func TestConfirmationNeverUsesAnEarlierQuery(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.participant()

@@ -315,6 +315,7 @@ func TestRotatedPasswordIsUsedWithoutARestart(t *testing.T) {
 // A pooler could hand a branch's transaction to another client. The driver detects it by the backend process
 // ID.
 func TestPoolerIsRejected(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	dir := proxy(t, filepath.Join(b.server.Dir(), ".s.PGSQL.5432"), forward, rewriteBackendPID)

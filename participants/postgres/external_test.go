@@ -75,6 +75,7 @@ func prepareUnmarked(t *testing.T, conn *pgx.Conn, statement string) (participan
 }
 
 func TestBranchSQLCommitsAndLeavesTheSessionUnchanged(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(`CREATE SCHEMA "Books"`)
@@ -111,6 +112,7 @@ func TestBranchSQLCommitsAndLeavesTheSessionUnchanged(t *testing.T) {
 }
 
 func TestBranchSQLWorksWithTheApplicationsCursors(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	db.exec(`CREATE SCHEMA "Books"`)
@@ -204,6 +206,7 @@ func TestBranchSQLFailsOnMistakes(t *testing.T) {
 }
 
 func TestConfirmRejectsABranchOfAnotherRole(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	r := db.registered(nil)
@@ -218,6 +221,7 @@ func TestConfirmRejectsABranchOfAnotherRole(t *testing.T) {
 }
 
 func TestBranchWithoutMarkerIsNeverMistakenForRolledBack(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	first, next := db.participant(), db.participant()

@@ -171,6 +171,7 @@ func TestPromotedStandbyReplacesARunningPrimaryOnceThatIsReadOnly(t *testing.T) 
 }
 
 func TestCheckCommitsClaimsALossOnlyWithProof(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.participant()
@@ -207,6 +208,7 @@ func TestCheckCommitsClaimsALossOnlyWithProof(t *testing.T) {
 }
 
 func TestCheckCommitsDuringTheCommits(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	p := sharedDatabase(t).participant()
 	var branches []participants.Branch

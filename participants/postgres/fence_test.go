@@ -80,6 +80,7 @@ func branchAt(at txn.Time, payload []byte) participants.Branch {
 
 // The marker insert checks the stored fence, so it also rejects a node whose cached fence is out of date.
 func TestStoredFenceRejectsAStaleEpoch(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)

@@ -39,6 +39,7 @@ func TestAbortTerminatesARunningPrepare(t *testing.T) {
 }
 
 func TestBlockedPreparesLeaveConnectionsForCommits(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"lock_timeout": "60s", "max_connections": 4}))

@@ -4,12 +4,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // Holders lists another client's session that blocks a branch, with the statement that terminates it. It omits
 // readers and decree's own sessions.
 
 func TestHoldersListsBlockingSessions(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(shortLocks()))
@@ -41,6 +44,7 @@ func TestHoldersListsBlockingSessions(t *testing.T) {
 }
 
 func TestHoldersListsSessionsOfOtherRolesWithoutTheirAge(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)

@@ -82,6 +82,7 @@ func TestPrepareThatHangsAtAReplacedPrimaryMovesToTheNewOne(t *testing.T) {
 }
 
 func TestNoLossIsReportedWhileADumpIsLoading(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p := db.participant()

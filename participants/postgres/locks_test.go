@@ -102,6 +102,7 @@ func TestLockWaitsAreReportedAndEndWithAbort(t *testing.T) {
 }
 
 func TestSlowPrepareIsNotALockWait(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
@@ -120,6 +121,7 @@ func TestSlowPrepareIsNotALockWait(t *testing.T) {
 }
 
 func TestLockWaitsNameTheBlockersOfADeadlock(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec("ALTER DATABASE " + b.database + " SET deadlock_timeout = '1min'")
@@ -225,6 +227,7 @@ func TestConnectionLimitBeforeAnyConnectionReservesOneForCommits(t *testing.T) {
 }
 
 func TestCancelledPrepareLeavesTheLockQueueBeforeItsAbort(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"lock_timeout": "1m"}))

@@ -63,6 +63,7 @@ func TestMarkersListFinishedBranchesNewestFirst(t *testing.T) {
 }
 
 func TestCommitWithKeepFenceLeavesTheOldLeaderWorking(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	old, restored := mustOpen(t, b.registered(nil)), mustOpen(t, b.registered(nil))

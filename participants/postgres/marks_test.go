@@ -10,6 +10,7 @@ import (
 )
 
 func TestAnOpenSessionSeesThatItsDatabaseWasClosedToWrites(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	db := sharedDatabase(t)
 	p, ctx := db.participant(), callContext(t)

@@ -207,6 +207,7 @@ func TestMaxPreparedTransactionsReachedVotesNo(t *testing.T) {
 // A prepared branch still votes yes after its statement is removed from the catalogue. Only new branches vote
 // no.
 func TestCatalogueChangeDoesNotChangeAVote(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)

@@ -60,6 +60,7 @@ func TestIdentityIsStableAndUniquePerDatabase(t *testing.T) {
 }
 
 func TestConcurrentProbesCreateTheTablesOnce(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	var all sync.WaitGroup
@@ -165,6 +166,7 @@ func TestProbeReportsEveryInvalidCatalogueStatement(t *testing.T) {
 }
 
 func TestMarkerTablesIgnoreTheSearchPath(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(map[string]any{"schema": "books"})
@@ -193,6 +195,7 @@ func TestProbeRejectsUnloggedMarkerTables(t *testing.T) {
 }
 
 func TestProbeRejectsAnUnknownTableVersion(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	r := b.registered(nil)

@@ -41,6 +41,7 @@ func TestOnlyBranchesThatDoNotWriteVoteReadOnly(t *testing.T) {
 }
 
 func TestFunctionThatCatchesAllErrorsStillWrites(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	b.exec(`INSERT INTO counter VALUES ('x', 0);

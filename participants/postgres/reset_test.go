@@ -199,6 +199,7 @@ func TestRawSQLLeavesTheSessionClean(t *testing.T) {
 // The database's defaults must not affect the isolation, durability, bytea format or warnings of the driver's
 // own statements.
 func TestDriverOverridesDatabaseSettings(t *testing.T) {
+	tier.From(t, tier.CI)
 	// This test is not parallel, because a deferrable transaction could wait for serializable ones in other databases.
 	b := sharedDatabase(t)
 	b.exec(`ALTER DATABASE ` + b.database + ` SET default_transaction_isolation = 'serializable'`)

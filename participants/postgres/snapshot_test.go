@@ -335,6 +335,7 @@ func TestBrokenExportIsReported(t *testing.T) {
 }
 
 func TestExportTurnsOffTransactionTimeout(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Parallel()
 	b := sharedDatabase(t)
 	// Before PostgreSQL 17 there is no such setting, and the export must not fail on that.

@@ -19,6 +19,7 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 	"github.com/decree-tx/decree/transport/branch"
 )
@@ -182,6 +183,7 @@ func TestServeEndsWhenTheFileFails(t *testing.T) {
 // The driver batches calls into messages of up to 48 KiB, which a server must accept regardless of
 // MaxPayload.
 func TestSmallPayloadLimitAllowsFullBatches(t *testing.T) {
+	tier.From(t, tier.CI)
 	s := newLocal(t, newFile(t), tally{}, branch.Config{MaxPayload: 1})
 	target, stop := serve(t, s)
 	defer stop()

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 	"github.com/decree-tx/decree/transport/branch"
 )
@@ -284,6 +285,7 @@ func TestFailedCommitCanBeRetried(t *testing.T) {
 // A heuristic outcome is stored and returned to retries without calling the service again (R9). A
 // heuristic that agrees with the decision is an error.
 func TestHeuristicsAreFinal(t *testing.T) {
+	tier.From(t, tier.CI)
 	for name, c := range map[string]struct {
 		answer error
 		end    string

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -36,6 +37,7 @@ func TestListPages(t *testing.T) {
 
 // This test runs in virtual time, and the leader has a higher latency than its followers.
 func TestFirstReadGoesToTheLeader(t *testing.T) {
+	tier.From(t, tier.CI)
 	for timeout, elected := range map[time.Duration]bool{time.Minute: true, time.Second: false, 200 * time.Millisecond: false} {
 		synctest.Test(t, func(t *testing.T) {
 			const leader = "n2:1"

@@ -6,10 +6,13 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A node checks its log from the disk at every start. Each major fault would be a wait for a single page.
 func TestStartupCheckDoesNotReadTheLogPageByPage(t *testing.T) {
+	tier.From(t, tier.CI)
 	const count, digits, pagesPerEntry = 100, 4, 16
 	dir := inBolt(t.TempDir())
 	s, err := openBolt(dir.path(boltFile))

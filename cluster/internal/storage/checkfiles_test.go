@@ -8,9 +8,12 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestCheckFilesNamesADamagedFile(t *testing.T) {
+	tier.From(t, tier.CI)
 	damages := map[string]func(path string, data []byte) error{
 		"deleted":   func(path string, _ []byte) error { return os.Remove(path) },
 		"truncated": func(path string, data []byte) error { return os.Truncate(path, int64(len(data)-1)) },
@@ -43,6 +46,7 @@ func TestCheckFilesNamesADamagedFile(t *testing.T) {
 }
 
 func TestCheckFilesAcceptsTheStoresOwnChanges(t *testing.T) {
+	tier.From(t, tier.CI)
 	onBothLogStores(t, func(t *testing.T, kind LogStore) {
 		// With WAL, the log is migrated first.
 		s, _ := mustOpen(t, Dir{dir: boltLog(t, 1, 20), kind: kind, segment: smallSegment, fs: smallFileSystem()})

@@ -159,6 +159,7 @@ func corruptEachFile(t *testing.T, rng *rand.Rand, f Dir, intact string, damage 
 // A corrupt key in a branch page must be detected before bbolt opens the file for writing, because bbolt would
 // panic on its own goroutine.
 func TestCorruptBranchPageIsDetectedOrHarmless(t *testing.T) {
+	tier.From(t, tier.CI)
 	f := populatedDir(t, BoltDB)
 	want, err := dumpState(f)
 	must(t, err)

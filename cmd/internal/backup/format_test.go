@@ -11,6 +11,8 @@ import (
 	"testing"
 	"testing/iotest"
 	"time"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests check that states of any size round-trip, and that any changed, missing or added byte
@@ -62,6 +64,7 @@ func TestReadsWhatWasWritten(t *testing.T) {
 }
 
 func TestEveryCorruptionIsDetected(t *testing.T) {
+	tier.From(t, tier.CI)
 	file, _, _ := saved(t, 3000)
 	for i := range file {
 		bad := bytes.Clone(file)

@@ -128,6 +128,7 @@ func TestOutcomes(t *testing.T) {
 
 // Usage errors must be reported before any request is sent, so this test has no cluster.
 func TestUsage(t *testing.T) {
+	tier.From(t, tier.CI)
 	tests := []struct {
 		args []string
 		want string
@@ -363,6 +364,7 @@ func TestListAndWatch(t *testing.T) {
 // Every stream is interrupted. The command must warn once about missed changes, and give up after
 // the request timeout.
 func TestWatchReconnectsUntilTheTimeout(t *testing.T) {
+	tier.From(t, tier.CI)
 	node := &fakeNode{events: []*decreev1.Transaction{someTransaction()}, refusal: refuse(codes.Unavailable, "SHUTTING_DOWN", "the node stops")}
 	// The command takes a slow attempt for a stream that worked, and then rightly warns again. Only a
 	// run without such a stall shows that it warns once.

@@ -195,6 +195,7 @@ func TestEveryCommandOnACluster(t *testing.T) {
 }
 
 func TestEveryCommandFailsWithoutANode(t *testing.T) {
+	tier.From(t, tier.CI)
 	useScratchDirectory(t)
 	at := ports.ForTest(t)
 	eachCase(t, func(c commandCase) error {
@@ -203,6 +204,7 @@ func TestEveryCommandFailsWithoutANode(t *testing.T) {
 }
 
 func TestEveryCommandGivesUpOnASilentNode(t *testing.T) {
+	tier.From(t, tier.CI)
 	useScratchDirectory(t)
 	eachCase(t, func(c commandCase) error {
 		var received atomic.Bool

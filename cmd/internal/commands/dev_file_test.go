@@ -9,9 +9,11 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestDevIsReadyWithTheParticipantsOfAFile(t *testing.T) {
+	tier.From(t, tier.CI)
 	file := filepath.Join(t.TempDir(), "participants.yaml")
 	mustWrite(t, file, "payments: {driver: sim, result: {id: pay_1}}\nevents: {driver: sim}\n")
 	r := start(t, "dev", "--port", "0", "-o", "json", "-f", file)
@@ -37,6 +39,7 @@ func TestDevIsReadyWithTheParticipantsOfAFile(t *testing.T) {
 }
 
 func TestDevWithABadFileFailsAndLeavesNothingBehind(t *testing.T) {
+	tier.From(t, tier.CI)
 	files, temporary := t.TempDir(), t.TempDir()
 	t.Setenv("TMPDIR", temporary)
 	for _, tt := range []struct{ name, content, want string }{

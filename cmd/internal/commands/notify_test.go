@@ -8,12 +8,14 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // An init system (systemd with Type=notify) must be notified when the node starts serving and no
 // earlier, and again when it stops.
 
 func TestSystemdIsNotified(t *testing.T) {
+	tier.From(t, tier.CI)
 	path := filepath.Join(t.TempDir(), "notify")
 	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {

@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sim"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -134,6 +135,7 @@ func freeAddresses(t *testing.T, n int) []string {
 }
 
 func TestStoppingLeaderHandsItsWorkOver(t *testing.T) {
+	tier.From(t, tier.CI)
 	service, hold := shared{participanttest.NewFake()}, make(chan struct{})
 	service.Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Hold: hold, Stay: true})
 	members := startMembers(t, func(cfg *config.Server, o *Options) {

@@ -75,6 +75,7 @@ func TestARemovedNodeIsIdleUntilItRestartsAndRejoins(t *testing.T) {
 }
 
 func TestAnEmptyNodeTurnsClientsAwayUntilItIsAdmitted(t *testing.T) {
+	tier.From(t, tier.CI)
 	var options Options
 	empty := t.TempDir()
 	members := startMembers(t, func(_ *config.Server, o *Options) { options = *o })

@@ -10,10 +10,12 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/config"
 	"github.com/decree-tx/decree/cmd/internal/drivers"
 	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // The timeouts are longer than the test waits, so no election can begin because of them.
 func TestLocalClusterStartsWithoutAnElectionTimeout(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	cfg := LocalConfig{Dir: t.TempDir(), Adjust: func(node *config.Server) error {
 		node.HeartbeatTimeout, node.ElectionTimeout = time.Minute, time.Minute

@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/participants/sim"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -80,6 +81,7 @@ func wantRefused(ctx context.Context, t *testing.T, c *client.Client) {
 }
 
 func TestOperatorTokenWithoutTLS(t *testing.T) {
+	tier.From(t, tier.CI)
 	members := startWithOwnTokens(t, false)
 	follower, all := members[0], connect(t, members, client.Security{})
 
@@ -143,5 +145,6 @@ type relayedConn struct{ net.Conn }
 func (relayedConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 1} }
 
 func TestAnonymousOperatorsNeedNoToken(t *testing.T) {
+	tier.From(t, tier.CI)
 	wantAllowed(t, connect(t, startWithOwnTokens(t, true), client.Security{}))
 }

@@ -233,6 +233,7 @@ func handshake(address string, cfg *tls.Config) error {
 }
 
 func TestRaftPortAcceptsOnlyNodes(t *testing.T) {
+	tier.From(t, tier.CI)
 	f := startSecureCluster(t)
 	for _, who := range []string{"client/web", "operator/ada", "reader/eve", "participant/a"} {
 		source, err := certs.Open(f.files(who), nil)
@@ -249,6 +250,7 @@ func TestRaftPortAcceptsOnlyNodes(t *testing.T) {
 
 // A follower asks the leader for a key in the caller's name, not in its own.
 func TestAKeyFindsOnlyWhatItsOwnerSubmitted(t *testing.T) {
+	tier.From(t, tier.CI)
 	f := startSecureCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
@@ -384,6 +386,7 @@ func TestClientAccessesOnlyItsOwnTransactions(t *testing.T) {
 
 // The nodes use their highest log verbosity.
 func TestLogsContainNoSecrets(t *testing.T) {
+	tier.From(t, tier.CI)
 	f := startSecureCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()

@@ -182,6 +182,7 @@ func TestClusterShutdownFinishesTransactions(t *testing.T) {
 }
 
 func TestLastNodeFinishesItsWork(t *testing.T) {
+	tier.From(t, tier.CI)
 	addresses := freeAddresses(t, 3)
 	cfg := config.Default()
 	cfg.NodeID, cfg.DataDir, cfg.Peers = "n1", filepath.Join(t.TempDir(), "n1"), config.Peers{{ID: "n1", Addr: addresses[0]}}

@@ -20,6 +20,7 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/certs"
 )
 
@@ -110,6 +111,7 @@ func TestServicesAcceptOnlyNodes(t *testing.T) {
 // Over ten minutes, the current certificate must always have half of its lifetime left, and many
 // must expire.
 func TestRenewal(t *testing.T) {
+	tier.From(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		c := newCertificates(t, testcerts.ShortLife)
 		files := must(t)(c.Node("n1"))

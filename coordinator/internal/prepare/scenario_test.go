@@ -80,6 +80,7 @@ func TestBacklogOfSlowStatementsDrainsInBatches(t *testing.T) {
 }
 
 func TestFullBatchQueueDoesNotDelayOtherWork(t *testing.T) {
+	tier.From(t, tier.CI)
 	l := onSlowDisks(payments(500, "a", "b"), payments(20, "b"))
 	l.tenants[0].statement, l.tenants[0].timeout, l.tenants[1].hot, l.tenants[1].batch = 4*ms, 5*time.Second, 0, false
 	if got := simulate(l, allOn); got[0].final < 900 || got[0].failed == 0 || got[1].failed > 0 || got[1].slowest > 100*ms {
@@ -88,6 +89,7 @@ func TestFullBatchQueueDoesNotDelayOtherWork(t *testing.T) {
 }
 
 func TestIdentityWithQuickWorkGetsMoreTurns(t *testing.T) {
+	tier.From(t, tier.CI)
 	l := onSlowDisks(payments(100, "b"), payments(100, "b"))
 	l.anonymous, l.tenants[0].statement = false, 500*ms
 	for i := range l.tenants {

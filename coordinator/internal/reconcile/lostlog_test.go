@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // These tests need faults of the log. Package node has the other tests of R19.
@@ -213,6 +214,7 @@ func TestAdoptedCommitReachesAParticipantThatCannotList(t *testing.T) {
 }
 
 func TestNextLeaderFinishesABranchThatCannotBeListed(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, shared := range []bool{false, true} {
 		runWithRow(t, func(r *ct.Rig, x *oneRow) {
 			x.prepareUnlisted(r, shared)

@@ -16,6 +16,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // After a restore, nothing that may have been decided since the backup is presumed aborted (R15). Prepared
@@ -190,6 +191,7 @@ func wantEvidence(r *ct.Rig, id txn.TxID, decided txn.Decision, want ...coordina
 // Participants must not forget a transaction that is waiting for an operator, so the horizon that they
 // receive does not pass it.
 func TestHorizonNeverPassesAnUnresolvedTransaction(t *testing.T) {
+	tier.From(t, tier.CI)
 	ct.Run(t, coordinator.Config{}, func(r *ct.Rig) {
 		id := r.NewID()
 		hold := make(chan struct{})

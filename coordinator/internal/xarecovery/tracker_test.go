@@ -7,10 +7,12 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 // A sweep visits every branch, so it runs only once in each grace period.
 func TestTrackerIsBoundedAndSweptPeriodically(t *testing.T) {
+	tier.From(t, tier.CI)
 	tracker, start := Tracker{Grace: time.Second}, time.Unix(1000, 0)
 	var scan Scan
 	for i := range maxTracked + 1 {

@@ -10,9 +10,12 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestCheckFilesNamesADamagedFile(t *testing.T) {
+	tier.From(t, tier.CI)
 	t.Chdir(t.TempDir())
 	f := newFixture(t, vfs.Default)
 	defer func() { must(t, f.Close()) }()

@@ -41,6 +41,7 @@ func TestDurability(t *testing.T) {
 
 // The example never oversells, and frees the seats of a canceled branch.
 func TestExampleSeats(t *testing.T) {
+	tier.From(t, tier.CI)
 	s := branchtest.NewService(t, kit, seats{}, branch.Config{})
 	s.Exec("CREATE TABLE flight (name text PRIMARY KEY, free int, held int, sold int)")
 	s.Exec("INSERT INTO flight VALUES ('BER', 5, 0, 0)")

@@ -31,7 +31,10 @@ func TestApplication(t *testing.T) {
 	tier.From(t, tier.CI)
 	kit.Application(t)
 }
-func TestDeadlocks(t *testing.T) { kit.Deadlocks(t) }
+func TestDeadlocks(t *testing.T) {
+	tier.From(t, tier.CI)
+	kit.Deadlocks(t)
+}
 
 var kit = branchtest.Kit[pgx.Tx]{
 	Engine: databases.Postgres, Driver: postgres.Driver{},

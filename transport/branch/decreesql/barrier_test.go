@@ -10,6 +10,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 	"github.com/decree-tx/decree/transport/branch"
 	"github.com/decree-tx/decree/transport/branch/branchtest"
 	"github.com/decree-tx/decree/transport/branch/decreesql"
@@ -21,6 +22,7 @@ import (
 // A server that could lose a commit, or that rolls back a transaction on a lock timeout, is
 // rejected. The error names the settings to change (R7).
 func TestUnsafeServerSettingsAreRejected(t *testing.T) {
+	tier.From(t, tier.CI)
 	settings := map[string]string{"innodb_flush_log_at_trx_commit": "2", "innodb_rollback_on_timeout": "1", "log_bin": "binlog", "sync_binlog": "0"}
 	words := []string{"innodb_flush_log_at_trx_commit", "innodb_rollback_on_timeout", "sync_binlog"}
 	if kit.Engine == databases.MariaDB {

@@ -78,6 +78,7 @@ func TestMultiplexingProxyIsRefused(t *testing.T) {
 }
 
 func TestWriteToANontransactionalTableVotesNo(t *testing.T) {
+	tier.From(t, tier.CI)
 	s := branchtest.NewApplication(t, kit)
 	type testCase struct {
 		before, sql     string // The first runs earlier on the same connection.
@@ -296,6 +297,7 @@ func TestRunWorksWithPoolOfOne(t *testing.T) {
 // At every isolation level, a new leader can raise the fence and finish the branch (R10). A branch
 // that locked the fence would deadlock with that leader.
 func TestNextLeaderCommitsAtEveryIsolationLevel(t *testing.T) {
+	tier.From(t, tier.CI)
 	s := branchtest.NewApplication(t, kit)
 	epoch := uint64(1)
 	_, first := branchtest.Enlisted()

@@ -29,7 +29,10 @@ func TestApplication(t *testing.T) {
 	tier.From(t, tier.CI)
 	kit.Application(t)
 }
-func TestDeadlocks(t *testing.T) { kit.Deadlocks(t) }
+func TestDeadlocks(t *testing.T) {
+	tier.From(t, tier.CI)
+	kit.Deadlocks(t)
+}
 
 var kit = branchtest.Kit[*sql.Tx]{
 	Engine: databases.MySQLOrMariaDB(), Driver: mysql.Driver{},

@@ -149,6 +149,7 @@ func driven(t *testing.T, o AccountStore) participants.Participant {
 }
 
 func TestServicesAsAccountStores(t *testing.T) {
+	tier.From(t, tier.CI)
 	secured, err := testcerts.New(filepath.Join(t.TempDir(), "certs"), testcerts.LongLife)
 	if err != nil {
 		t.Fatal(err)
@@ -305,6 +306,7 @@ func TestDatabasesAsAccountStores(t *testing.T) {
 
 // The payloads must match the catalogue, and the catalogue's SQL must run on a real server.
 func TestPayloadsMatchTheCatalogue(t *testing.T) {
+	tier.From(t, tier.CI)
 	for _, e := range []databases.Engine{databases.Postgres, databases.MySQLOrMariaDB()} {
 		t.Run(e.String(), func(t *testing.T) {
 			d := openDatabase(t, e)

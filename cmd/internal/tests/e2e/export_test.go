@@ -31,8 +31,8 @@ type exportFixture struct {
 const exportAccounts = 4
 
 func TestExportSnapshots(t *testing.T) {
-	t.Parallel()
 	tier.From(t, tier.CI)
+	t.Parallel()
 	f := exportFixture{startClusterOf(t, localcluster.Config{Nodes: 1}), databases.ForTest(t, databases.Postgres, databases.Options{})}
 	for _, name := range []string{"east", "west"} {
 		f.must(f.server.Create(t.Context(), name))

@@ -7,6 +7,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/tier"
 )
 
 func TestEachTermChecksOnceAndReadsWaitOnlyForTheFirstPage(t *testing.T) {
@@ -173,6 +174,7 @@ func TestCheckStaysDueUntilItsWritesSucceed(t *testing.T) {
 
 // Commits, losses, failures, requests and new leaders occur between any two steps.
 func TestRandomLossesAreReportedExactly(t *testing.T) {
+	tier.From(t, tier.CI)
 	for seed := range uint64(300) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			rng, w := rand.New(rand.NewPCG(seed, 0)), newWorld(t)

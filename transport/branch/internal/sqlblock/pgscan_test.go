@@ -84,6 +84,7 @@ func TestPostgreSQLAgreesWithTheSharedVectors(t *testing.T) {
 }
 
 func TestMariaDBAgreesWithTheSharedVectors(t *testing.T) {
+	tier.From(t, tier.CI)
 	server, v := databases.Shared(t, databases.MariaDB), readVectors(t, "mysql")
 	db, err := sql.Open("mysql", server.DSN(databases.FreshDatabase(t, server)))
 	must(t, err)
