@@ -37,7 +37,7 @@ func newTxID(g group.Group) (txn.TxID, error) {
 	}
 }
 
-// noTxID is a placeholder txid beside a key. No library sends it, but the API reference of 0.7.0 tells gRPC clients to.
+// noTxID is a placeholder txid beside a key. No library sends it, but the API reference of 0.7.0 requires it of gRPC clients.
 const noTxID = "-"
 
 // parseKey validates a request's key, which cannot be combined with a txid.
