@@ -56,7 +56,7 @@ step_on 'coordinator/model scripts/model.sh' \
   model 'every state of the Spin model' scripts/model.sh --full
 step_on 'scripts/mutants fsm cluster coordinator participants transport/branch' \
   mutants 'the tests catch every mutant' go run -C scripts/mutants . -j 2
-step_on coordinator/internal/prepare \
+step_on 'coordinator/internal/prepare participants/postgres' \
   replay "the scheduler's model agrees with PostgreSQL on ten loads" \
   sh -c 'make databases && go test -vet=off -timeout 30m -run - -bench Replay -benchtime 1x ./coordinator/internal/prepare'
 step_on 'scripts/packages.sh scripts/systemd .goreleaser.yaml go.mod cmd/internal/config' \
